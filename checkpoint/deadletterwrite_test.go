@@ -24,9 +24,11 @@ func (x *table) deadLetter(names ...string) {
 	if x.deadLetters == nil {
 		x.deadLetters = NewDeadLetterBuffer(true)
 	}
+
 	x.deadLetters.Begin(DeadLetterColumns{ID: "seq", EventID: "uid", Unique: "seq, uid", Names: []string{"seq", "uid", "aggregate_id", "payload"},
 		Values: []string{"(w.o).seq", "(w.o).uid", "(w.o).aggregate_id", "(w.o).payload"},
 		Key:    "(w.o).aggregate_id", Open: `(w.o)."sent at" is null`}, BlockedKeys{}, nil)
+
 	for _, name := range names {
 		x.deadLetters.Add(x.rows[name].Row, []byte(name), outbox.Position{}, DeadLetter{Reason: Poison, Topic: "t", Err: "because\x00"})
 	}
@@ -59,6 +61,7 @@ func TestReopenedDeadLetterKeepsItsPlaceUnlessItsRowHasChanged(t *testing.T) {
 		x.exec(locker, `begin; select from "Outbox events" where aggregate_id = 'locked' for update`)
 		x.deadLetter("reset", "locked", "waiting")
 		x.expect([]string{"reset", "locked", "waiting"}, Touched, Locked, Touched)
+
 		x.exec(locker, "commit")
 		x.exec(x.app, `update "Outbox events_dead_letter" set letter_done_at = now() where letter_key <> 'waiting'`)
 		x.exec(x.app, `update "Outbox events" set "sent at" = null where aggregate_id = 'reset'`)
@@ -85,6 +88,7 @@ func TestDeadLettersAreWrittenInOrder(t *testing.T) {
 			x.expect([]string{"free", "b", "a", "late", "c", "d"}, Touched, Touched, Touched, Invisible, Locked, Touched)
 			x.expectDeadLetters("b a")
 			x.expect([]string{"c"}, Locked) // c waits for the dead letter of "late", which is not in this batch
+
 			x.exec(writer, "commit")
 			x.expect([]string{"late", "c"}, Touched, Touched)
 			x.expectDeadLetters("b a late c")
@@ -117,6 +121,7 @@ func TestRedeliveredDeadLettersAreNotDuplicated(t *testing.T) {
 		x.insert(x.app, "a", "b", "discarded")
 		x.deadLetter("a", "b")
 		x.expect([]string{"a", "b"}, Touched, Touched)
+
 		x.exec(x.app, `update "Outbox events" set "sent at" = now() where aggregate_id = 'discarded'`)
 		x.deadLetters = nil // simulate a restart
 		x.deadLetter("a", "b", "discarded")
@@ -154,6 +159,7 @@ func TestEachDeadLetterIsReportedOnceWithItsFate(t *testing.T) {
 		got = append(got, string(key)+" "+result.String())
 	}
 	x.expect([]string{"stored", "marked", "deleted"}, Touched, Marked, RowGone)
+
 	x.settle("stored", "marked", "deleted")
 	if want := []string{"stored touched", "marked marked", "deleted unkept"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -168,6 +174,7 @@ func TestCompletedDeadLetterIsRequeued(t *testing.T) {
 	x.insert(x.app, "a", "b")
 	x.deadLetter("a", "b")
 	x.expect([]string{"a", "b"}, Touched, Touched)
+
 	x.exec(x.app, `update "Outbox events_dead_letter" set letter_done_at = now()`)
 	x.exec(x.app, `update "Outbox events" set "sent at" = null where aggregate_id = 'a'; delete from "Outbox events" where aggregate_id = 'b'`)
 	x.deadLetter("a", "b")
@@ -188,16 +195,19 @@ func TestDeletedRowIsDeadLetteredFromStream(t *testing.T) {
 			x.exec(writer, "begin")
 			x.insert(writer, "late")
 			x.deadLetter()
+
 			for _, name := range []string{"b", "a", "c", "d", "late"} {
 				record := x.db.Text(t, `select coalesce(max(to_json(o)::text), '{"seq": 1, "payload": {}}') from "Outbox events" o where aggregate_id = '`+name+`'`)
 				x.deadLetters.SetRowEncoder(func() []byte { return []byte(record) })
 				x.deadLetters.Add(x.rows[name].Row, []byte(name), outbox.Position{}, DeadLetter{Reason: Poison, Err: "because"})
 			}
+
 			x.exec(x.app, `delete from "Outbox events" where aggregate_id in ('a', 'd')`)
 			x.expect([]string{"b", "a", "c", "d", "late"}, Touched, Locked, Locked, Locked, Invisible) // the first attempt stops at the first deleted row
 			x.expectDeadLetters("b")
 			x.expect([]string{"a", "c", "d", "late"}, Marked, Touched, Marked, Invisible)
 			x.expectDeadLetters("b a c d")
+
 			x.exec(writer, "commit")
 			x.expect([]string{"late"}, Touched)
 			x.expectDeadLetters("b a c d late")
@@ -213,12 +223,14 @@ func TestMarkedRowIsDeadLetteredAfterDeletedRow(t *testing.T) {
 	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
 	x.insert(x.app, "deleted", "marked")
 	x.deadLetter()
+
 	x.deadLetters.columns.IncludeMarked = true
 	for i, name := range []string{"deleted", "marked"} {
 		record := x.db.Text(t, `select to_json(o)::text from "Outbox events" o where aggregate_id = '`+name+`'`)
 		x.deadLetters.SetRowEncoder(func() []byte { return []byte(record) })
 		x.deadLetters.Add(x.rows[name].Row, []byte(name), outbox.Position{LSN: 1, Ordinal: uint32(i)}, DeadLetter{Reason: Poison, Err: "because"})
 	}
+
 	x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'deleted'; update "Outbox events" set "sent at" = now()`)
 	x.expect([]string{"deleted", "marked"}, Locked, Locked)
 	x.expect([]string{"deleted", "marked"}, Marked, Marked)
@@ -237,9 +249,11 @@ func TestDeadLetterOfDeletedRowWaitsForStandby(t *testing.T) {
 	x.deadLetter()
 	record := x.db.Text(t, `select to_json(o) from "Outbox events" o where aggregate_id = 'a'`)
 	x.deadLetters.SetRowEncoder(func() []byte { return []byte(record) })
+
 	for _, name := range []string{"b", "a"} {
 		x.deadLetters.Add(x.rows[name].Row, []byte(name), outbox.Position{}, DeadLetter{Reason: Poison, Err: "because"})
 	}
+
 	x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'a'`)
 	x.expect([]string{"b", "a"}, Touched, Locked) // b is still in the outbox, so its commit awaits no standby
 	settled := make(chan error, 1)
@@ -247,9 +261,11 @@ func TestDeadLetterOfDeletedRowWaitsForStandby(t *testing.T) {
 		_, err := x.settler.Settle(t.Context(), []Pending{x.rows["a"]}, nil)
 		settled <- err
 	}()
+
 	holder := pid(x.settler.conn.PgConn().PID())
 	soon, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
+
 	x.db.Eventually(soon, t, "SyncRep", "select coalesce(max(wait_event), '') from pg_stat_activity where pid = "+holder)
 	x.exec(x.app, "select pg_cancel_backend("+holder+")") // stops waiting for the standby; the commit stays valid
 	if err := <-settled; err != nil {
@@ -277,6 +293,7 @@ func TestUnwritableDeadLetterDefersLaterOnes(t *testing.T) {
 	x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'a'`)
 	x.deadLetter()
 	x.deadLetters.SetRowEncoder(func() []byte { return []byte(`{}`) })
+
 	for _, name := range []string{"a", "b"} {
 		x.deadLetters.Add(x.rows[name].Row, []byte(name), outbox.Position{}, DeadLetter{Reason: Poison})
 	}
@@ -307,6 +324,7 @@ func TestDeadLetterBufferAcrossSessions(t *testing.T) {
 	l.Add(row(1), []byte("k"), outbox.Position{LSN: 9}, DeadLetter{Reason: Poison, Topic: "t"})
 	l.Add(row(2), nil, outbox.Position{}, DeadLetter{Reason: Poison})
 	l.Add(row(3), []byte("p"), outbox.Position{}, DeadLetter{Reason: Paused})
+
 	for _, c := range []struct {
 		topic string
 		key   []byte
@@ -321,13 +339,16 @@ func TestDeadLetterBufferAcrossSessions(t *testing.T) {
 			t.Errorf("Blocks(key %q, topic %s, %s) = %v", c.key, c.topic, c.at, got)
 		}
 	}
+
 	if !l.Contains(row(1)) || l.Contains(row(4)) {
 		t.Error("the buffer contains the wrong rows")
 	}
+
 	l.Begin(DeadLetterColumns{}, BlockedKeys{}, nil)
 	if l.BlockedKeys().Blocks("t", []byte("k"), outbox.Position{}) || l.Contains(row(1)) || l.Rejection(row(1)) == nil {
 		t.Error("a new session must keep only the rejection")
 	}
+
 	l.Add(row(1), []byte("k"), outbox.Position{LSN: 9}, DeadLetter{Reason: Poison})
 	l.dequeue(row(1), outbox.Position{LSN: 9})
 	if l.Rejection(row(1)) != nil || l.Contains(row(1)) {
@@ -343,6 +364,7 @@ func TestResentEventReplacesItsBufferedDeadLetter(t *testing.T) {
 	add := func(id int64, at pglogrepl.LSN, reason DeadLetterReason) {
 		l.Add(row(id), []byte("k"), outbox.Position{LSN: at}, DeadLetter{Reason: reason})
 	}
+
 	add(1, 1, Poison)
 	add(2, 2, Blocked)
 	add(1, 3, Blocked)
@@ -352,6 +374,7 @@ func TestResentEventReplacesItsBufferedDeadLetter(t *testing.T) {
 	if len(due) != 2 || queued[due[0]].Position.LSN != 2 || queued[due[1]].Position.LSN != 3 {
 		t.Fatalf("got the dead letters %+v in the order %v", queued, due)
 	}
+
 	l.dequeue(row(1), outbox.Position{LSN: 3})
 	if !l.Stale() {
 		t.Error("the key stays blocked by the dead letter that was replaced")
@@ -368,6 +391,7 @@ func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	must(tr.Open(1, 20))
 	blocked := tr.AddDeadLetter(Row{RowID: 1})
 	sent := tr.Add(Row{RowID: 2}, 5)
@@ -375,6 +399,7 @@ func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
 	tr.MarkDeadLetter(refused)
 	must(tr.Close(30))
 	must(tr.Done(sent))
+
 	var ids []int64
 	for _, p := range tr.Pending(nil, 8) {
 		ids = append(ids, p.Row.RowID)
@@ -382,6 +407,7 @@ func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
 	if !slices.Equal(ids, []int64{1, 2, 3}) || tr.InFlight() != 0 {
 		t.Errorf("unsettled rows %v, %d in flight", ids, tr.InFlight())
 	}
+
 	must(tr.Settled(sent))
 	must(tr.Settled(refused))
 	list := func() (rows []Row) {
@@ -397,6 +423,7 @@ func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
 	if rows := list(); !slices.Equal(rows, []Row{{RowID: 2}}) {
 		t.Errorf("published rows = %v, want only row 2", rows)
 	}
+
 	must(tr.Settled(blocked))
 	if at, position := tr.Confirmable(), firstOf(tr.SettledPosition()); at != 30 || position != (outbox.Position{LSN: 20, Ordinal: 3}) {
 		t.Errorf("confirmable %s, position %v", at, position)

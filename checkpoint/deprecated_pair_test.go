@@ -35,10 +35,12 @@ func TestTwoConnectionsSettleABacklog(t *testing.T) {
 		if x.expectOf(p, []string{"a", "b", "c"}, Touched, Touched, Touched); p.second != nil {
 			t.Error("three rows have opened a second connection")
 		}
+
 		release := x.holdLocks(`select from "Outbox events" where aggregate_id in ('d', 'g') for update`)
 		if x.expectOf(p, []string{"d", "e", "f", "g"}, Locked, Touched, Touched, Locked); p.second == nil {
 			t.Error("four rows were settled by one connection")
 		}
+
 		release()
 		x.expectOf(p, []string{"a", "d", "f", "g"}, Marked, Touched, Marked, Touched)
 		if got := x.state(); got != "a+ b+ c+ d+ e+ f+ g+" || *failed > 0 {
@@ -63,6 +65,7 @@ func TestSecondHalfIsNotSettledBeforeTheFirst(t *testing.T) {
 	if !p.ensureSecond(t.Context()) {
 		t.Fatal("there is no second connection")
 	}
+
 	x.exec(x.app, "select pg_terminate_backend($1)", x.settler.conn.PgConn().PID())
 	if _, err := p.Settle(t.Context(), x.pending("a", "b", "c", "d"), nil); err == nil {
 		t.Error("Settle succeeded on a terminated connection")
@@ -80,6 +83,7 @@ func TestSecondConnectionThatFails(t *testing.T) {
 	if !p.ensureSecond(t.Context()) {
 		t.Fatal("there is no second connection")
 	}
+
 	x.exec(x.app, "select pg_terminate_backend($1)", p.second.conn.PgConn().PID())
 	x.expectOf(p, all, Touched, Touched, Locked, Locked)
 	x.expectOf(p, all, Marked, Marked, Touched, Touched)
@@ -105,6 +109,7 @@ func TestPairRecoversFromUndetectedDeadlock(t *testing.T) {
 			if new.aggregate_id = 'a' then perform pg_sleep(0.5); end if;
 			update counter set n = n + 1; return null; end $$;
 		create trigger count_one after update on "Outbox events" for each row execute function count_one()`, Mark)
+
 	x.insert(x.app, "a", "b", "c", "d")
 	all := []string{"a", "b", "c", "d"}
 	p, failed := x.pair()

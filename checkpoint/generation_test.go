@@ -12,6 +12,7 @@ func TestRecordKeepsGenerations(t *testing.T) {
 		}
 		return list
 	}
+
 	server := Row{RowID: 5}
 	encoded := Saved{Server: server, Unsettled: rows(7, 7), Ahead: rows(7, 8, 8)}.Append(nil)
 	got, err := ParseSaved(encoded)

@@ -78,6 +78,7 @@ func (h *scenario) add(t *rapid.T) {
 	if e == nil || free == 0 {
 		t.Skip("nothing open or no room")
 	}
+
 	r := &modelRow{token: uint64(len(h.m.rows) + 1), row: Row{RowID: int64(len(h.m.rows))}}
 	r.row.EventID[0] = byte(r.token)
 	var token uint64
@@ -114,6 +115,7 @@ func (h *scenario) close(t *rapid.T) {
 		}
 		return
 	}
+
 	end := h.advance(t)
 	err := h.tracker.Close(end)
 	if e == nil {
@@ -136,6 +138,7 @@ func (h *scenario) idle(t *rapid.T) {
 			return
 		}
 	}
+
 	if end > h.m.watermark() {
 		h.m.events = append(h.m.events, modelEvent{end: end, idle: true})
 		h.lsn = max(h.lsn, end)
@@ -190,10 +193,12 @@ func (h *scenario) settle(t *rapid.T) {
 	if !h.m.settles {
 		t.Skip("keep")
 	}
+
 	pending := h.m.pending()
 	if len(pending) == 0 {
 		t.Skip("nothing to settle")
 	}
+
 	p := pending[rapid.IntRange(0, len(pending)-1).Draw(t, "pending")]
 	if err := h.tracker.Settled(p.Token); err != nil {
 		t.Fatal(err)
@@ -216,15 +221,18 @@ func (h *scenario) check(t *rapid.T) {
 	if lsn < h.confirmed {
 		t.Fatalf("confirmable went back from %s to %s", h.confirmed, lsn)
 	}
+
 	h.confirmed = lsn
 	position, _ := h.tracker.SettledPosition()
 	if want := h.m.position(); want.Before(position) && len(h.m.publishedFrom(want)) != len(h.m.publishedFrom(position)) {
 		t.Fatalf("position %v passes unsettled rows, want %v", position, want)
 	}
+
 	from, list := h.tracker.PublishedRows(outbox.Position{})
 	if position.Before(from) {
 		t.Fatalf("the list starts at %v, after %v", from, position)
 	}
+
 	rows := make([]Row, 0, len(list))
 	for _, p := range list {
 		rows = append(rows, p.Row)
@@ -232,6 +240,7 @@ func (h *scenario) check(t *rapid.T) {
 	if want := h.m.publishedFrom(from); !slices.Equal(rows, want) {
 		t.Fatalf("the list from %v is %v, want %v", from, rows, want)
 	}
+
 	after := rapid.Uint64Range(0, uint64(len(h.m.rows))).Draw(t, "after")
 	limit := rapid.IntRange(0, 20).Draw(t, "limit")
 	pending := slices.DeleteFunc(h.m.pending(), func(p Pending) bool { return p.Token <= after })
@@ -248,14 +257,17 @@ func (h *scenario) checkCounts(t *rapid.T) {
 		SettledLSN:   m.watermark(),
 		InFlightRows: m.count(func(r *modelRow) bool { return !r.resolved }),
 	}
+
 	for _, r := range m.rows {
 		if !r.resolved {
 			want.InFlightBytes += int64(r.size)
 		}
 	}
+
 	if m.settles {
 		want.Unsettled = m.count(func(r *modelRow) bool { return r.resolved && !r.settled })
 	}
+
 	got := h.tracker.Stats()
 	openTransactions := got.OpenTransactions
 	got.OpenTransactions = 0

@@ -104,6 +104,7 @@ func (m *model) pending() (pending []Pending) {
 	if !m.settles {
 		return nil
 	}
+
 	for i := range m.events {
 		for _, r := range m.events[i].rows() {
 			if !r.resolved {

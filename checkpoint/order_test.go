@@ -33,6 +33,7 @@ func TestLockedRowDefersOnlyItsKey(t *testing.T) {
 			x.expect([]string{"a4", "b2"}, Locked, Touched)
 			x.expect([]string{"a2", "a3", "a4"}, Locked, Locked, Locked)
 			x.expectState(want)
+
 			release()
 			x.expect([]string{"a2", "a3"}, Touched, Touched)
 			x.expect([]string{"a4"}, Touched)
@@ -44,6 +45,7 @@ func TestRowUpdatedDuringTheStatementDefersItsKey(t *testing.T) {
 	x := newTable(t, harness.Postgres(t), plainTable, Mark)
 	x.insert(x.app, "a1", "a2")
 	x.orderByInitial()
+
 	// The statement waits after it has taken its snapshot, and before it locks the first row.
 	x.settler.Open = func(row string) string {
 		return row + `."sent at" is null and pg_advisory_xact_lock_shared(1)::text = ''`
@@ -51,6 +53,7 @@ func TestRowUpdatedDuringTheStatementDefersItsKey(t *testing.T) {
 	if err := x.settler.Prepare(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	x.exec(x.settler.conn, "set lock_timeout = 0")
 	commit := x.holdLocks(`update "Outbox events" set payload = '1' where aggregate_id = 'a1' returning pg_advisory_xact_lock(1)`)
 	settled := make(chan error, 1)
@@ -59,6 +62,7 @@ func TestRowUpdatedDuringTheStatementDefersItsKey(t *testing.T) {
 		settled <- err
 	}()
 	x.db.Eventually(t.Context(), t, "1", "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'advisory'")
+
 	commit()
 	if err := <-settled; err != nil {
 		t.Fatal(err)
@@ -87,6 +91,7 @@ func TestDeadLettersAreSettledInKeyOrder(t *testing.T) {
 	x.orderByInitial()
 	release := x.holdLocks(`select from "Outbox events" where aggregate_id in ('a1', 'b1') for update`)
 	x.deadLetter("a1", "a2", "b2")
+
 	for range 2 {
 		x.expect(all, Locked, Locked, Locked, Locked)
 	}

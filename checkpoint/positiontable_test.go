@@ -24,6 +24,7 @@ func TestManyBlockedKeys(t *testing.T) {
 			t.Fatalf("key %d is not blocked from its earliest position, or not only on its topic", n)
 		}
 	}
+
 	bytes := 0
 	for _, bucket := range blocked.first.buckets {
 		bytes += cap(bucket) * int(unsafe.Sizeof(positionEntry{}))

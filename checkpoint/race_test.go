@@ -23,6 +23,7 @@ func TestNoEarlyAckUnderRace(t *testing.T) {
 			t: t, tracker: tracker, settles: settles, acks: make(chan uint64, window),
 			ends: make([]pglogrepl.LSN, rows+1), finished: make([]atomic.Bool, rows+1), oldest: 1,
 		}
+
 		work := tracker.NewWaiter()
 		var g errgroup.Group
 		g.Go(func() error { return r.source(rows, tracker.NewWaiter()) })
@@ -64,6 +65,7 @@ func (r *race) source(rows int, room *Waiter) error {
 		if err := r.tracker.Open(uint32(lsn), lsn); err != nil {
 			return err
 		}
+
 		for n := random.IntN(8); n > 0 && token <= rows; n-- {
 			for r.full() {
 				room.Arm()
@@ -75,6 +77,7 @@ func (r *race) source(rows int, room *Waiter) error {
 			r.acks <- r.tracker.Add(Row{RowID: int64(token)}, token%1000)
 			token++
 		}
+
 		if err := r.tracker.Close(lsn + 5); err != nil {
 			return err
 		}
@@ -98,11 +101,13 @@ func (r *race) check(received int) {
 	if confirmable < r.confirmable {
 		r.t.Errorf("confirmable went back from %s to %s", r.confirmable, confirmable)
 	}
+
 	r.confirmable = confirmable
 	from, _ := r.tracker.PublishedRows(outbox.Position{})
 	if position, _ := r.tracker.SettledPosition(); position.Before(from) {
 		r.t.Errorf("the list starts at %v, after the settled position %v", from, position)
 	}
+
 	for r.oldest < received && r.finished[r.oldest].Load() {
 		r.oldest++
 	}
@@ -130,6 +135,7 @@ func (r *race) acknowledge() error {
 		}
 		return nil
 	}
+
 	for {
 		token := uint64(0)
 		more := true
@@ -165,6 +171,7 @@ func (r *race) settle(rows int, work *Waiter) error {
 			<-work.C
 			continue
 		}
+
 		for i := len(batch) - 1; i >= 0; i-- {
 			if batch[i].Row.RowID != int64(batch[i].Token) {
 				r.t.Errorf("token %d has row %d", batch[i].Token, batch[i].Row.RowID)

@@ -22,9 +22,11 @@ func anySaved(t *rapid.T) Saved {
 		Position: Point{End: lsn.Draw(t, "end"), XID: rapid.Uint32().Draw(t, "xid"),
 			Part: Part{XID: rapid.Uint32().Draw(t, "part xid"), Final: lsn.Draw(t, "final"), Rows: rapid.Uint32().Draw(t, "rows")}},
 	}
+
 	for _, row := range []*Row{&s.Server, &s.Witness} {
 		*row = Row{RowID: rapid.Int64().Draw(t, "last row"), EventID: outbox.EventID{rapid.Byte().Draw(t, "its event")}}
 	}
+
 	for _, rows := range []*[]Pending{&s.Unsettled, &s.Ahead} {
 		for range rapid.IntRange(0, 20).Draw(t, "rows") {
 			r := Pending{XID: rapid.Uint32().Draw(t, "xid of a row"), Row: Row{RowID: rapid.Int64().Draw(t, "row")}}
@@ -32,6 +34,7 @@ func anySaved(t *rapid.T) Saved {
 			*rows = append(*rows, r)
 		}
 	}
+
 	if rapid.Bool().Draw(t, "texts") { // format version 2
 		s.Witness = Row{Text: rapid.StringN(1, 9, -1).Draw(t, "witness") + "\x00"}
 		for _, rows := range [][]Pending{s.Unsettled, s.Ahead} {
@@ -51,6 +54,7 @@ func TestRecordRoundTrip(t *testing.T) {
 		if err != nil || !reflect.DeepEqual(got, s) {
 			t.Fatalf("%+v was decoded as %+v: %v", s, got, err)
 		}
+
 		for n := range b {
 			if _, err := ParseSaved(b[:n]); err == nil {
 				t.Fatalf("a record truncated to %d of %d bytes was accepted", n, len(b))
@@ -72,12 +76,14 @@ func TestRecordSize(t *testing.T) {
 	if n := len(s.Append(nil)); n > 16384*18+100 {
 		t.Errorf("a window of rows takes %d bytes", n)
 	}
+
 	for i := range s.Unsettled {
 		s.Unsettled[i] = Pending{XID: uint32(i%2) << 31, Row: Row{RowID: int64(i%2) * math.MaxInt64}}
 	}
 	if n := len(s.Append(nil)); n > 600_000 {
 		t.Errorf("a window of rows that have nothing in common takes %d bytes", n)
 	}
+
 	for i := range s.Unsettled {
 		id := outbox.EventID(md5.Sum([]byte{byte(i), byte(i >> 8)})).String()
 		s.Unsettled[i] = Pending{XID: uint32(i / 10), Row: Row{Text: id + "\x00" + id}}
@@ -85,6 +91,7 @@ func TestRecordSize(t *testing.T) {
 	if n := len(s.Append(nil)); n > 16384*20+100 {
 		t.Errorf("a window of rows with a uuid alone takes %d bytes", n)
 	}
+
 	for i := range s.Unsettled {
 		s.Unsettled[i].Row.Text = fmt.Sprintf("order-%08d\x002026-12-21 10:%02d:%02d.%06d+00", i, i/300, i/5%60, i*7919%1000000)
 	}
@@ -98,6 +105,7 @@ func FuzzParseSaved(f *testing.F) {
 	f.Add(Saved{}.Append(nil))
 	f.Add(Saved{Timeline: 3, Source: 7, Position: Point{End: 100, XID: 5, Part: Part{XID: 6, Final: 120, Rows: 2}},
 		Unsettled: []Pending{{Row: Row{RowID: 1, EventID: outbox.EventID{1}}, XID: 5}, {Row: Row{RowID: 2, EventID: outbox.EventID{2}}, XID: 6}}}.Append(nil))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		s, err := ParseSaved(b)
 		if err != nil {
@@ -128,6 +136,7 @@ func TestFillRecordIncludesInFlightRows(t *testing.T) {
 					acked.Skip(1)
 					continue
 				}
+
 				row++
 				token := inFlight.Add(Row{RowID: row}, 1)
 				must(t, acked.Done(acked.Add(Row{RowID: row}, 1)))
@@ -156,12 +165,14 @@ func TestRecoveredRowsBlockWatermark(t *testing.T) {
 	if len(pending) != 4 || pending[0].XID != 2 || pending[2].XID != 3 {
 		t.Errorf("unsettled rows: %+v", pending)
 	}
+
 	for _, p := range pending[1:] {
 		must(t, tr.Settled(p.Token))
 	}
 	if at, _ := tr.SettledPosition(); tr.Confirmable() != 100 || at.LSN != 105 {
 		t.Errorf("no early ack: confirmable %s, position %v, but row 1 is not settled", tr.Confirmable(), at)
 	}
+
 	must(t, tr.Settled(pending[0].Token))
 	if at, _ := tr.SettledPosition(); tr.Confirmable() != 120 || at.LSN != 110 {
 		t.Errorf("confirmable %s, position %v, want 0/78", tr.Confirmable(), at)
@@ -196,10 +207,12 @@ func TestRecordOmitsDeadLetters(t *testing.T) {
 	poison := tr.AddDeadLetter(Row{RowID: 2})
 	second := tr.Add(Row{RowID: 3}, 1)
 	must(t, tr.Close(110))
+
 	expect := func(what string, token uint64, at outbox.Position, rows ...int64) {
 		t.Helper()
 		var s Saved
 		tr.FillRecord(token, &s)
+
 		var got []int64
 		for _, p := range s.Ahead {
 			got = append(got, p.Row.RowID)
@@ -210,6 +223,7 @@ func TestRecordOmitsDeadLetters(t *testing.T) {
 	}
 	expect("nothing is acknowledged", second, outbox.Position{}, 1, 3)
 	expect("an earlier Kafka transaction", first, outbox.Position{}, 1)
+
 	must(t, errors.Join(tr.Done(first), tr.Done(second), tr.Settled(first), tr.Settled(second)))
 	expect("all but the dead letter are settled", second, outbox.Position{LSN: 100, Ordinal: 3}, 1, 3)
 	must(t, tr.Settled(poison))

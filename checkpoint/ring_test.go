@@ -30,16 +30,20 @@ func TestBoundedMemoryOfAnIdleRing(t *testing.T) {
 	const rows = 64 * chunkRows
 	tracker := NewTracker(Options{Rows: rows, Settles: true})
 	must(t, tracker.Open(1, 10))
+
 	for tracker.free() > 0 {
 		must(t, tracker.Done(tracker.Add(Row{RowID: 1}, 1)))
 	}
+
 	must(t, tracker.Close(20))
 	if n := tracker.chunks(); n < 64 || n > 65 {
 		t.Errorf("a full ring has %d chunks, want 64 or 65", n)
 	}
+
 	for _, p := range tracker.Pending(nil, rows) {
 		must(t, tracker.Settled(p.Token))
 	}
+
 	_, token := tracker.SettledPosition()
 	tracker.MarkProgressStored(token)
 	tracker.MarkProgressReplicated()
@@ -70,12 +74,14 @@ func TestQueueGrows(t *testing.T) {
 		must(t, tracker.Done(tracker.Add(Row{RowID: int64(token)}, 1)))
 		must(t, tracker.Close(lsn+5))
 	}
+
 	for _, p := range tracker.Pending(nil, rows) {
 		must(t, tracker.Settled(p.Token))
 		if got, want := tracker.Confirmable(), pglogrepl.LSN(10*p.Row.RowID+15); got != want {
 			t.Fatalf("after row %d %s is confirmable, want %s", p.Row.RowID, got, want)
 		}
 	}
+
 	if n := len(tracker.mu.txns.ring); n > chunkRows+1 {
 		t.Errorf("bounded memory: an empty queue has room for %d transactions", n)
 	}
@@ -94,10 +100,12 @@ func TestWindowLimitsSource(t *testing.T) {
 			}
 			tokens = append(tokens, tracker.Add(Row{RowID: int64(len(tokens))}, 1))
 		}
+
 		if free := tracker.free(); free != 0 {
 			t.Fatalf("room for %d rows, want 0", free)
 		}
 	}
+
 	fill(4)
 	for _, token := range tokens[:3] {
 		must(t, tracker.Done(token))
@@ -108,15 +116,18 @@ func TestWindowLimitsSource(t *testing.T) {
 	if n := tracker.Unpersisted(); n != 3 {
 		t.Errorf("%d unpersisted rows, want 3", n)
 	}
+
 	at, token := tracker.PublishedPosition()
 	if want := (outbox.Position{LSN: 10, Ordinal: 3}); at != want || token != tokens[3] {
 		t.Errorf("published up to %v and token %d, want %v and %d", at, token, want, tokens[3])
 	}
+
 	tracker.MarkPersisted(token)
 	tracker.MarkPersisted(1) // an older token is ignored
 	if n := tracker.Unpersisted(); n != 0 {
 		t.Errorf("%d unpersisted rows, want 0", n)
 	}
+
 	fill(3)
 	for len(tokens) < 16 { // advance until the ring itself is full
 		must(t, tracker.Done(tokens[len(tokens)-4]))
@@ -124,9 +135,11 @@ func TestWindowLimitsSource(t *testing.T) {
 		tracker.MarkPersisted(token)
 		fill(1)
 	}
+
 	for _, token := range tokens[12:] {
 		must(t, tracker.Done(token))
 	}
+
 	_, token = tracker.PublishedPosition()
 	tracker.MarkPersisted(token)
 	if free := tracker.free(); free != 0 {
@@ -135,6 +148,7 @@ func TestWindowLimitsSource(t *testing.T) {
 	if _, list := tracker.PublishedRows(outbox.Position{LSN: 10, Ordinal: 13}); len(list) != 3 || list[0].Row.RowID != 13 {
 		t.Errorf("the list after the 13th row is %v, want three rows", list)
 	}
+
 	must(t, tracker.Settled(tokens[0]))
 	if free := tracker.free(); free != 1 {
 		t.Errorf("room for %d rows after one was settled, want 1", free)

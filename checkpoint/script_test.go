@@ -110,6 +110,7 @@ func (s *script) session(line string) error {
 	if !match(line, "new session of %d rows start %v", &o.Rows, lsnArg{&o.Start}) {
 		return errors.New("malformed session step")
 	}
+
 	o.Place = outbox.Position{LSN: o.Start}
 	s.tracker = NewTracker(o)
 	s.tokens = map[string]uint64{}
@@ -129,12 +130,14 @@ func (s *script) expect(what string) error {
 	var got string
 	ok := false
 	from, list := s.tracker.PublishedRows(outbox.Position{})
+
 	named := func(rows []Pending) (names []string) {
 		for _, p := range rows {
 			names = append(names, s.names[uint64(p.Row.RowID)+1])
 		}
 		return names
 	}
+
 	switch {
 	case match(what, "confirmable %v", lsnArg{&lsn}):
 		got = s.tracker.Confirmable().String()

@@ -22,6 +22,7 @@ func BenchmarkSettle(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			pending, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (p Pending, err error) {
 				var event [16]byte
 				err = row.Scan(&p.Row.RowID, &event, nil)
@@ -31,10 +32,12 @@ func BenchmarkSettle(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
+
 			x.exec(x.app, "checkpoint")
 			out := make([]Outcome, 0, batch)
 			b.ReportAllocs()
 			b.ResetTimer()
+
 			for i := range b.N {
 				out, err = x.settler.Settle(b.Context(), pending[i*batch:(i+1)*batch], out[:0])
 				if err != nil {

@@ -26,6 +26,7 @@ func TestSettleStaysOnIndexes(t *testing.T) {
 				x.recreate(ddl, after)
 				x.rows["none"] = Pending{}
 				x.expect([]string{"none"}, Removed)
+
 				x.exec(x.app, `insert into "Outbox events" (aggregate_id, payload) select n::text, '{}' from generate_series(1, 5000) n`)
 				plan := x.plan()
 				if strings.Contains(plan, "Seq Scan") || strings.Contains(plan, "Hash Join") || strings.Contains(plan, "Merge Join") {
@@ -45,6 +46,7 @@ func TestSettleAvoidsPollingIndex(t *testing.T) {
 		x := newTable(t, server, `create table "Outbox events" (
 			uid uuid primary key default gen_random_uuid(), aggregate_id text not null, created_at timestamptz not null default now(), "sent at" timestamptz);
 			create index polls on "Outbox events" (created_at) where "sent at" is null`, Mark)
+
 		x.settler.Keys = Identity{Key{Name: "uid", Type: "uuid"}, Key{Name: "uid", Type: "uuid"}}
 		x.exec(x.app, `insert into "Outbox events" (aggregate_id, "sent at") select n::text, now() from generate_series(1, 5000) n`)
 		x.exec(x.app, `vacuum analyze "Outbox events"`)
@@ -83,6 +85,7 @@ func (x *table) plan() string {
 	if err != nil {
 		x.t.Fatal(err)
 	}
+
 	lines, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil {
 		x.t.Fatal(err)
@@ -124,6 +127,7 @@ func (x *table) setRole(privileges string) {
 	x.t.Helper()
 	role := pgx.Identifier{x.db.Name + "_role"}.Sanitize()
 	x.exec(x.app, "create role "+role)
+
 	x.t.Cleanup(func() { // roles outlive the database
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
@@ -168,6 +172,7 @@ func TestVisibleInSnapshot(t *testing.T) {
 			t.Errorf("%s: %v, %v, want %v", c.name, got, err, c.want)
 		}
 	}
+
 	for _, malformed := range []string{"", "1:2", "a:2:", "1:b:", "1:5:x"} {
 		if _, err := ParseSnapshot(malformed); err == nil {
 			t.Errorf("malformed snapshot %q was accepted", malformed)

@@ -28,6 +28,7 @@ func TestSettleOutcomes(t *testing.T) {
 		if got, want := x.state(), "free+ locked marked+ other"; got != want {
 			t.Errorf("the table has %q, want %q", got, want)
 		}
+
 		release()
 		x.exec(writer, "commit")
 		x.expect(all, Touched, Removed, Touched, Marked, Marked)
@@ -48,6 +49,7 @@ func TestSettleDeletesMarkedRowsToo(t *testing.T) {
 		if got, want := x.state(), "locked+ other"; got != want {
 			t.Errorf("the table has %q, want %q", got, want)
 		}
+
 		release()
 		x.expect([]string{"locked"}, Touched)
 		if got, want := x.state(), "other"; got != want {
@@ -123,6 +125,7 @@ func TestSettleCommitsLocally(t *testing.T) {
 		x.settler = NewSettler(conn, TimestampTarget(testTable, testColumns, Mark), nil)
 		x.insert(x.app, "a")
 		x.expect([]string{"a"}, Touched)
+
 		var got string
 		if err := conn.QueryRow(t.Context(), "show synchronous_commit").Scan(&got); err != nil {
 			t.Fatal(err)
@@ -158,6 +161,7 @@ func TestSettleLargeBatch(t *testing.T) {
 		for _, o := range x.settle(twice...) {
 			count[o]++
 		}
+
 		locked := 0
 		for _, name := range twice {
 			if x.rows[name].Row.RowID%100 == 0 {
@@ -192,6 +196,7 @@ func TestSettleWithConcurrentWriters(t *testing.T) {
 			return nil
 		})
 	}
+
 	left := slices.Clone(all)
 	for rounds := 0; len(left) > 0; rounds++ {
 		outcomes := x.settle(left...)
@@ -205,10 +210,12 @@ func TestSettleWithConcurrentWriters(t *testing.T) {
 				t.Fatalf("row %s is %s", name, outcomes[i])
 			}
 		}
+
 		if left = again; rounds > 10_000 {
 			t.Fatalf("progress: %d rows are still locked", len(left))
 		}
 	}
+
 	stop()
 	if err := g.Wait(); err != nil {
 		t.Fatal(err)

@@ -80,6 +80,7 @@ func (x *table) insert(conn *pgx.Conn, names ...string) {
 		if err != nil {
 			x.t.Fatal(err)
 		}
+
 		p.Row.EventID = event
 		p.XID = uint32(xid)
 		x.rows[name] = p

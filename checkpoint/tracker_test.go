@@ -26,12 +26,14 @@ func TestBoundedMemoryOfEmptyAndForeign(t *testing.T) {
 	must(t, tracker.Open(1, 10))
 	stuck := tracker.Add(Row{RowID: 1}, 100)
 	must(t, tracker.Close(11))
+
 	lsn := pglogrepl.LSN(20)
 	for range 10_000 {
 		lsn += 10
 		must(t, tracker.Open(2, lsn))
 		must(t, tracker.Close(lsn+5))
 	}
+
 	must(t, tracker.Open(3, lsn+10))
 	for range 1_000_000 {
 		tracker.Skip(1)
@@ -42,11 +44,13 @@ func TestBoundedMemoryOfEmptyAndForeign(t *testing.T) {
 	if n := tracker.Stats().OpenTransactions; n != 2 {
 		t.Errorf("bounded memory: %d transactions are queued, want 2", n)
 	}
+
 	must(t, tracker.Done(stuck))
 	must(t, tracker.Close(lsn+20))
 	if got := tracker.Confirmable(); got != 1 {
 		t.Errorf("no early ack: %s is confirmable and a row is not settled", got)
 	}
+
 	must(t, tracker.Settled(stuck))
 	if got := tracker.Confirmable(); got != lsn+20 {
 		t.Errorf("confirmable %s, want %s", got, lsn+20)
@@ -62,6 +66,7 @@ func TestStaleAckIsRejected(t *testing.T) {
 	if rows, _ := tracker.Available(); rows != 1 {
 		t.Fatalf("room for %d rows, want 1", rows)
 	}
+
 	second := tracker.Add(Row{RowID: 2}, 1)
 	if err := tracker.Done(first); !errors.Is(err, ErrToken) {
 		t.Errorf("a stale ack was accepted: %v", err)
@@ -101,14 +106,17 @@ func (c *cycle) transaction(rows int) {
 	c.lsn += 100
 	c.tokens = c.tokens[:0]
 	_ = c.tracker.Open(1, c.lsn)
+
 	for i := range rows {
 		_, _ = c.tracker.Available()
 		c.tokens = append(c.tokens, c.tracker.Add(Row{RowID: int64(i)}, 300))
 	}
+
 	_ = c.tracker.Close(c.lsn + 50)
 	for _, token := range c.tokens {
 		_ = c.tracker.Done(token)
 	}
+
 	c.pending = c.tracker.Pending(c.pending[:0], rows)
 	for _, p := range c.pending {
 		_ = c.tracker.Settled(p.Token)
@@ -140,6 +148,7 @@ func TestNewTrackerHasNothingToPersist(t *testing.T) {
 	if n := tracker.Unpersisted(); n != 0 {
 		t.Errorf("%d unpersisted rows in a new tracker, want 0", n)
 	}
+
 	must(t, tracker.Open(1, 10))
 	token := tracker.Add(Row{RowID: 1}, 1)
 	must(t, tracker.Done(token))

@@ -11,11 +11,13 @@ func TestDecodeAllocatesNothing(t *testing.T) {
 	rows := rowForms()
 	rows["of another relation"] = encodeInsert(2, nativeText())
 	large := largeRow("payload")
+
 	for name, msg := range rows {
 		d := described(t, nativeColumns(), 0)
 		if _, err := d.Decode(encodeRelation(2, "public", "other", nativeColumns())); err != nil {
 			t.Fatal(err)
 		}
+
 		allocs := testing.AllocsPerRun(1000, func() {
 			if _, err := d.Decode(msg); err != nil {
 				t.Fatal(err)
@@ -25,6 +27,7 @@ func TestDecodeAllocatesNothing(t *testing.T) {
 			t.Errorf("row %s: %v allocations", name, allocs)
 		}
 	}
+
 	columns := nativeColumns()
 	columns[colAggregateID].oid = 2950
 	columns[colPartitionKey].oid = 20
@@ -37,6 +40,7 @@ func TestDecodeAllocatesNothing(t *testing.T) {
 	}); allocs != 0 {
 		t.Errorf("binary keys: %v allocations", allocs)
 	}
+
 	for kind, msg := range map[Kind][]byte{KindBegin: examples()[0], KindCommit: examples()[1]} {
 		if allocs := testing.AllocsPerRun(1000, func() {
 			if _, err := d.Decode(msg); err != nil {
@@ -46,6 +50,7 @@ func TestDecodeAllocatesNothing(t *testing.T) {
 			t.Errorf("%s: %v allocations", kind, allocs)
 		}
 	}
+
 	d = described(t, largeFirst(), 10)
 	r := &generatedRow{}
 	if allocs := testing.AllocsPerRun(1000, func() {

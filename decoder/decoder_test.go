@@ -142,6 +142,7 @@ func TestKeysAndDocumentsByType(t *testing.T) {
 			if _, err := d.Decode(encodeInsert(1, set(nativeText(), test.mapping, test.f))); err != nil {
 				t.Fatal(err)
 			}
+
 			ev := d.Event()
 			got := map[mapping][]byte{colAggregateID: ev.AggregateID, colPartitionKey: ev.PartitionKey, colPayload: ev.Payload,
 				colHeaders: ev.Headers, colTopic: ev.Topic}[test.mapping]
@@ -194,6 +195,7 @@ func TestTruncatedAndTrailingBytes(t *testing.T) {
 				t.Errorf("%s cut to %d bytes has a result", kind, n)
 			}
 		}
+
 		d := described(t, nativeColumns(), 0)
 		if _, err := d.Decode(append(clone(msg), 0)); err == nil {
 			t.Errorf("%s with a byte too many is accepted", kind)
@@ -249,6 +251,7 @@ func TestUpdatesAndDeletesAreSkipped(t *testing.T) {
 	if _, err := d.Decode(encodeInsert(1, nativeText())); err != nil || d.Event() == nil {
 		t.Fatal(err)
 	}
+
 	for _, kind := range []Kind{KindUpdate, KindDelete} {
 		got, err := d.Decode([]byte{byte(kind)})
 		if got != kind || err != nil || d.Event() != nil {

@@ -36,6 +36,7 @@ func prime(tb testing.TB, d *Decoder) {
 	if _, err := d.Decode(encodeType(20000, "public", "mood")); err != nil {
 		tb.Fatal(err)
 	}
+
 	var columns []column
 	for r, oid := range [colCount]uint32{20, 2950, 25, 2950, 20000, 17, 3802, 1043, 20, 1184, 1114} {
 		columns = append(columns, column{d.columns[r], oid})
@@ -63,6 +64,7 @@ func fuzzKind(f *testing.F, kind Kind) {
 			f.Add(msg)
 		}
 	}
+
 	for _, rec := range recordings(f) {
 		messages(rec.stream, func(msg []byte) {
 			if msg[0] == byte(kind) && len(msg) <= seedLimit {
@@ -70,6 +72,7 @@ func fuzzKind(f *testing.F, kind Kind) {
 			}
 		})
 	}
+
 	f.Fuzz(func(t *testing.T, msg []byte) {
 		for _, d := range fuzzDecoders() {
 			prime(t, d)
@@ -97,6 +100,7 @@ func checkDecode(t *testing.T, d *Decoder, msg []byte) {
 	if err != nil && err.Error() == "" {
 		t.Fatal("empty error message")
 	}
+
 	ev := d.Event()
 	if valid := err == nil || errors.As(err, &row); ev != nil && (got != KindInsert || !valid) || row != nil && ev == nil {
 		t.Fatalf("%q: %s, %v, event %v", msg, got, err, ev)
@@ -124,12 +128,14 @@ func checkValidRow(t *testing.T, d *Decoder) {
 	if d.table.Name == "types" {
 		return
 	}
+
 	id := wire(exampleUUID16)
 	row := []field{text("42"), id, text("order"), id, wire("created"), text(`\x00ff`), wire("\x01{}"), text("t"),
 		wire("\x00\x00\x00\x00\x00\x00\x00\x07"), null(), null()}
 	if _, err := d.Decode(encodeInsert(1, row)); err != nil {
 		t.Fatal(err)
 	}
+
 	ev := d.Event()
 	if ev == nil || ev.RowID != 42 || ev.ID.String() != exampleUUID || string(ev.AggregateID) != exampleUUID || string(ev.PartitionKey) != "7" ||
 		!bytes.Equal(ev.Payload, []byte{0, 0xff}) || string(ev.Headers) != "{}" || ev.Published {
@@ -167,6 +173,7 @@ func FuzzDecodeLarge(f *testing.F) {
 	for _, msg := range examples() {
 		f.Add(msg)
 	}
+
 	f.Add(largeRow(string(make([]byte, 2*keepLimit))))
 	for _, rec := range recordings(f) {
 		messages(rec.stream, func(msg []byte) {
@@ -175,10 +182,12 @@ func FuzzDecodeLarge(f *testing.F) {
 			}
 		})
 	}
+
 	f.Fuzz(func(t *testing.T, msg []byte) {
 		if len(msg) == 0 {
 			return
 		}
+
 		whole := newDecoder(1)
 		streamed := newDecoder(1)
 		for _, d := range []*Decoder{whole, streamed} {
@@ -187,6 +196,7 @@ func FuzzDecodeLarge(f *testing.F) {
 				t.Fatal(err)
 			}
 		}
+
 		compareLarge(t, whole, streamed, msg)
 		prime(t, streamed)
 		streamed.rowLimit = 0

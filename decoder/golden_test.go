@@ -73,6 +73,7 @@ func TestGolden(t *testing.T) {
 			out = new(bytes.Buffer)
 			printed[rec.major] = out
 		}
+
 		for _, v := range views(rec.base()) {
 			fmt.Fprintf(out, "## %s %s\n", rec.scenario, v.name)
 			d := New(outbox.Table{Schema: "public", Name: v.table}, v.columns, 0)
@@ -91,6 +92,7 @@ func TestGolden(t *testing.T) {
 			}
 		}
 	}
+
 	for major, out := range printed {
 		path := filepath.Join("testdata", major+".txt")
 		if *update {
@@ -99,6 +101,7 @@ func TestGolden(t *testing.T) {
 			}
 			continue
 		}
+
 		want, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -117,6 +120,7 @@ func compareLines(t *testing.T, path string, got, want []byte) {
 			return
 		}
 	}
+
 	if len(g) != len(w) {
 		t.Errorf("%s: %d lines, want %d", path, len(g), len(w))
 	}
@@ -129,6 +133,7 @@ func describe(d *Decoder, kind Kind, err error) string {
 	if err != nil && !errors.As(err, &row) {
 		return line + " ERROR " + err.Error()
 	}
+
 	switch kind {
 	case KindBegin:
 		b := d.Begin()
@@ -151,6 +156,7 @@ func describeEvent(ev *outbox.Event) string {
 	if ev == nil {
 		return "of another relation"
 	}
+
 	created := "none"
 	if !ev.CreatedAt.IsZero() {
 		created = ev.CreatedAt.Format(time.RFC3339Nano)
@@ -172,6 +178,7 @@ func value(b []byte) string {
 		for from > 0 && b[from-1] == b[at] {
 			from--
 		}
+
 		for to < len(b) && b[to] == b[at] {
 			to++
 		}
@@ -192,15 +199,18 @@ func TestEventAliases(t *testing.T) {
 	if _, err := d.Decode(msg); err != nil {
 		t.Fatal(err)
 	}
+
 	scribble(msg)
 	msg = encodeInsert(1, nativeText())
 	if _, err := d.Decode(msg); err != nil {
 		t.Fatal(err)
 	}
+
 	ev := *d.Event()
 	id := ev.ID
 	created := ev.CreatedAt
 	scribble(msg)
+
 	for name, b := range map[string][]byte{"payload": ev.Payload, "headers": ev.Headers, "aggregate id": ev.AggregateID, "topic": ev.Topic} {
 		if len(b) == 0 || slices.ContainsFunc(b, func(c byte) bool { return c != 0xa5 }) {
 			t.Errorf("%s does not alias the message: %q", name, b)
@@ -209,6 +219,7 @@ func TestEventAliases(t *testing.T) {
 			t.Errorf("%s: appending would overwrite the next column", name)
 		}
 	}
+
 	if d.Event().ID != id || !d.Event().CreatedAt.Equal(created) || id.String() != "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11" {
 		t.Error("ids or times changed with the message")
 	}
@@ -221,6 +232,7 @@ func TestMajorsAgree(t *testing.T) {
 		major string
 		lines []string
 	}
+
 	seen := make(map[string]first)
 	for _, rec := range recordings(t) {
 		d := newDecoder(0)

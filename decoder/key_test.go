@@ -22,6 +22,7 @@ func TestByteaKeyOfARow(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, key := range binaryKeys {
 			text := `\x` + hex.EncodeToString([]byte(key))
 			ev, err := r.Row([][]byte{[]byte("1"), []byte(text), []byte(key)}[:len(r.Columns())], false)
@@ -41,6 +42,7 @@ func TestByteaKeyOfAMessage(t *testing.T) {
 		_, err := d.Decode(encodeMessage(1, "outbox", `{`+ownFields+`, "payload": 1, "partition_key": `+value+`}`))
 		return err
 	}
+
 	for _, key := range binaryKeys {
 		text := `\x` + hex.EncodeToString([]byte(key))
 		err := decode(`"\` + text + `"`)
@@ -48,6 +50,7 @@ func TestByteaKeyOfAMessage(t *testing.T) {
 			t.Errorf("key %q: got %q, record %s, error %v", key, got, d.TextRecord(), err)
 		}
 	}
+
 	if err := decode("null"); err != nil || string(d.Event().Key()) != "42" {
 		t.Errorf("NULL: key %q, error %v", d.Event().Key(), err)
 	}

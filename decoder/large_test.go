@@ -40,6 +40,7 @@ func TestDecodeLargeKeepsTheIDs(t *testing.T) {
 		if kind != KindInsert || err != nil {
 			t.Fatalf("%s: %s, %v", name, kind, err)
 		}
+
 		ev := d.Event()
 		if ev.RowID != 42 || ev.ID.String() != exampleUUID || string(ev.AggregateType) != "order" || string(ev.AggregateID) != "o-42" ||
 			string(ev.EventType) != "created" || ev.Payload != nil || ev.Headers != nil || ev.Size != len(msg) {
@@ -85,10 +86,12 @@ func TestDecodeLargeConsumesTheMessage(t *testing.T) {
 			if name == "one byte" && len(test.msg) > metadataLimit {
 				continue // too slow: it would take millions of reads
 			}
+
 			d := described(t, largeFirst(), 10)
 			if _, err := d.Decode(encodeRelation(2, "public", "other", nativeColumns())); err != nil {
 				t.Fatal(err)
 			}
+
 			_, err := d.DecodeLarge(r, len(test.msg))
 			if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
 				t.Errorf("%s, %s: %v, want %q", test.name, name, err, test.want)
@@ -124,6 +127,7 @@ func TestDecodeLargeReaderFails(t *testing.T) {
 			}
 		}
 	}
+
 	if _, err := described(t, largeFirst(), 10).DecodeLarge(strings.NewReader("x"), 0); err == nil {
 		t.Error("an empty message was accepted")
 	}
@@ -140,6 +144,7 @@ func TestDecodeLargeLongColumns(t *testing.T) {
 	if ev := d.Event(); ev.AggregateID != nil || len(ev.PartitionKey) != keepLimit || ev.RowID != 42 {
 		t.Errorf("%s", describeEvent(ev))
 	}
+
 	for _, r := range []mapping{colID, colEventID, colCreatedAt} {
 		msg := encodeInsert(1, set(nativeText(), r, text(long)))
 		_, err := d.DecodeLarge(bytes.NewReader(msg), len(msg))
@@ -189,6 +194,7 @@ func TestDecodeLargeMemory(t *testing.T) {
 	if _, err := d.DecodeLarge(&generatedRow{head, tail, body}, n); err != nil {
 		t.Fatal(err)
 	}
+
 	runtime.ReadMemStats(&after)
 	if got := after.TotalAlloc - before.TotalAlloc; got > 64<<10 {
 		t.Errorf("%d bytes were allocated", got)
@@ -219,6 +225,7 @@ func compareLarge(t *testing.T, whole, streamed *Decoder, msg []byte) {
 	if rest, _ := io.ReadAll(r); string(rest) != "next" {
 		t.Fatalf("%q: %d bytes are left", msg, len(rest))
 	}
+
 	wantKind, wantErr := whole.Decode(clone(msg))
 	if gotKind != wantKind {
 		t.Fatalf("%q: %s, want %s", msg, gotKind, wantKind)

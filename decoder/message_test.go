@@ -29,12 +29,14 @@ func newMessageDecoder(types map[string]uint32, more More) *Decoder {
 	for _, c := range nativeColumns() {
 		columns = append(columns, Column{c.name, c.oid})
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(types)) {
 		if indexOf(columns, name) < 0 {
 			columns = append(columns, Column{Name: name})
 		}
 		columns[indexOf(columns, name)].TypeOID = types[name]
 	}
+
 	d := newDecoder(4096)
 	d.Read(more)
 	d.ReadMessages("outbox", columns, 64)
@@ -63,6 +65,7 @@ func TestMessageBecomesAnEvent(t *testing.T) {
 	if _, err := d.Decode(encodeMessage(1, "outbox", content)); err != nil {
 		t.Fatal(err)
 	}
+
 	ev := d.Event()
 	if ev.RowID != messageLSN || ev.ID.String() != messageID || string(ev.AggregateID) != "größe" || string(ev.Payload) != `{"b" :1.50, "a":"\u0000"}` ||
 		string(ev.Headers) != `{"k": "v"}` || ev.Topic != nil || ev.Published || !ev.CreatedAt.Equal(d.begin.CommitTime) || ev.Size != len(content) {
@@ -211,9 +214,11 @@ func FuzzMessageContent(f *testing.F) {
 	f.Add(`{` + ownFields + `, "payload": {"a": [1, null]}, "headers": {}, "topic": "\ud83d\ude00", "created_at": "2026-01-02T03:04:05Z"}`)
 	f.Add(emittedMessage("3802", `"payload": [1]`))
 	f.Add(`{` + ownFields + `, "event_id": "00000000-0000-0000-0000-000000000000"}`)
+
 	for _, c := range invalidMessages {
 		f.Add(c.content)
 	}
+
 	d := newMessageDecoder(nil, More{})
 	d.rowLimit = 0
 	f.Fuzz(func(t *testing.T, content string) {
@@ -227,6 +232,7 @@ func FuzzMessageContent(f *testing.F) {
 			checkDeadLetter(t, d, content)
 			return
 		}
+
 		var fields map[string]json.RawMessage
 		if err := json.Unmarshal([]byte(content), &fields); err != nil {
 			t.Fatalf("accepted invalid JSON: %v", err)
@@ -234,6 +240,7 @@ func FuzzMessageContent(f *testing.F) {
 		if strings.HasPrefix(content, layoutStart) {
 			return // its values depend on the types that it declares
 		}
+
 		var key string
 		ev := d.Event()
 		payload := fields["payload"]

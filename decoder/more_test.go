@@ -22,6 +22,7 @@ func TestMore(t *testing.T) {
 	if _, err := d.Decode(relation); err != nil {
 		t.Fatal(err)
 	}
+
 	const content = `{"Headers": {"id": "o\"1", "key": {"of": 7}, "n": 1.50}, "Value": {"a":  [1]}}`
 	for _, c := range []struct {
 		state, bucket string
@@ -34,6 +35,7 @@ func TestMore(t *testing.T) {
 		if _, err := d.Decode(encodeInsert(1, row)); err != nil {
 			t.Fatal(err)
 		}
+
 		ev := d.Event()
 		if ev.Published != c.published {
 			t.Errorf("%+v: published is %v", c, ev.Published)
@@ -43,6 +45,7 @@ func TestMore(t *testing.T) {
 			string(ev.Headers) != `{"id": "o\"1", "key": {"of": 7}, "n": 1.50}` || ev.AggregateType != nil {
 			t.Errorf("%q %q %q %q %s %s", ev.Ref, ev.IDText, ev.AggregateID, ev.Key(), ev.Payload, ev.Headers)
 		}
+
 		want := []outbox.Value{
 			{Text: []byte("order.created"), Type: pgtype.TextOID}, {Type: pgtype.Int4OID}, {Text: []byte("1.50"), Type: pgtype.JSONOID},
 			{Text: []byte(`\x00ff`), Type: pgtype.ByteaOID}, {Type: pgtype.TextOID},
@@ -50,15 +53,18 @@ func TestMore(t *testing.T) {
 		if c.bucket != "" {
 			want[1].Text = []byte(c.bucket)
 		}
+
 		for i, v := range ev.Columns {
 			if string(v.Text) != string(want[i].Text) || (v.Text == nil) != (want[i].Text == nil) || v.Type != want[i].Type {
 				t.Errorf("%s is %q of type %d, want %q of %d", more.Columns[i], v.Text, v.Type, want[i].Text, want[i].Type)
 			}
 		}
 	}
+
 	if _, err := d.Decode(encodeInsert(1, []field{text("k"), text("n"), text("no json"), text("Scheduled"), null(), null()})); err == nil {
 		t.Error("no error for a JSON path into invalid JSON")
 	}
+
 	more.Columns = []string{"missing", "Bucket.x"}
 	d.Read(more)
 	var shape *ShapeError

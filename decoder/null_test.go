@@ -11,6 +11,7 @@ func TestTypesAndAggregateMayBeNullOnlyWithATopic(t *testing.T) {
 		if _, err := d.Decode(encodeInsert(1, set(nativeText(), r, null()))); err != nil {
 			t.Fatalf("%s, with a topic: %v", column, err)
 		}
+
 		ev := d.Event()
 		if got := map[mapping][]byte{colAggregateType: ev.AggregateType, colAggregateID: ev.AggregateID, colEventType: ev.EventType}[r]; got != nil {
 			t.Errorf("%s is %q", column, got)

@@ -25,10 +25,12 @@ func TestRecord(t *testing.T) {
 	if _, err := d.Decode(encodeInsert(7, fields)); err == nil {
 		t.Error("no error, although the aggregate id is NULL")
 	}
+
 	var got map[string]any
 	if err := json.Unmarshal(d.Record(), &got); err != nil {
 		t.Fatalf("%v: %s", err, d.Record())
 	}
+
 	want := map[string]any{
 		"id": "42", "event_id": exampleUUID, "aggregate_type": "order", "aggregate_id": nil, "event_type": "tab\t\"quote\" \\ ü", "payload": `\x226869225c`,
 		"headers": map[string]any{"traceparent": "00-1-2-01"}, "topic": nil, "partition_key": "k", "created_at": "2026-11-30 10:00:00.123456+00", "published_at": nil,
@@ -37,6 +39,7 @@ func TestRecord(t *testing.T) {
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %v\nwant %v", got, want)
 	}
+
 	for name, f := range map[string]field{"binary": wire("order"), "no UTF-8": text("\xff")} {
 		fields[2] = f
 		if _, _ = d.Decode(encodeInsert(7, fields)); d.Record() != nil {

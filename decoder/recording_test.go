@@ -30,21 +30,25 @@ func recordings(tb testing.TB) []recording {
 	if err != nil || len(paths) == 0 {
 		tb.Fatalf("no recordings: %v", err)
 	}
+
 	all := make([]recording, 0, len(paths))
 	for _, path := range paths {
 		file, err := os.Open(path)
 		if err != nil {
 			tb.Fatal(err)
 		}
+
 		zip, err := gzip.NewReader(file)
 		if err != nil {
 			tb.Fatal(err)
 		}
+
 		stream, err := io.ReadAll(zip)
 		if err != nil {
 			tb.Fatalf("%s: %v", path, err)
 		}
 		file.Close()
+
 		all = append(all, recording{
 			major:    filepath.Base(filepath.Dir(path)),
 			scenario: strings.TrimSuffix(filepath.Base(path), ".bin.gz"),
@@ -62,6 +66,7 @@ func messages(stream []byte, do func(msg []byte)) bool {
 		if len(stream) < 4 {
 			return false
 		}
+
 		n := binary.BigEndian.Uint32(stream)
 		stream = stream[4:]
 		if uint64(n) > uint64(len(stream)) {

@@ -17,11 +17,13 @@ func TestShapeErrors(t *testing.T) {
 		columns := nativeColumns()
 		return append(columns[:r:r], columns[r+1:]...)
 	}
+
 	with := func(r mapping, oid uint32) []column {
 		columns := nativeColumns()
 		columns[r].oid = oid
 		return columns
 	}
+
 	for _, test := range []struct {
 		name    string
 		columns []column
@@ -66,6 +68,7 @@ func TestShapeErrors(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			kind, err := d.Decode(encodeRelation(1, "public", "outbox", test.columns))
 			if test.want == nil {
 				if err != nil {
@@ -73,6 +76,7 @@ func TestShapeErrors(t *testing.T) {
 				}
 				return
 			}
+
 			var shape *ShapeError
 			if kind != KindRelation || !errors.As(err, &shape) {
 				t.Fatalf("%s, %v", kind, err)
@@ -80,6 +84,7 @@ func TestShapeErrors(t *testing.T) {
 			if shape.Column != test.want.Column || shape.Variable != test.want.Variable || shape.Missing != (test.want.Found == "") {
 				t.Errorf("%+v", shape)
 			}
+
 			for _, part := range []string{"public.outbox", test.want.Column, test.want.Variable, test.want.Found, shape.Want} {
 				if !strings.Contains(err.Error(), part) {
 					t.Errorf("%q does not contain %q", err, part)
@@ -105,6 +110,7 @@ func TestColumnMappedToSeveralFields(t *testing.T) {
 	if _, err := d.Decode(encodeInsert(1, nativeBinary())); err != nil {
 		t.Fatal(err)
 	}
+
 	ev := d.Event()
 	if ev.ID.String() != exampleUUID || string(ev.AggregateID) != exampleUUID || string(ev.PartitionKey) != exampleUUID {
 		t.Errorf("%s", describeEvent(ev))
@@ -130,12 +136,14 @@ func TestRequireOID(t *testing.T) {
 		d := newDecoder(0)
 		d.AcceptFormerNames(own, from, to)
 		d.RequireOID(true)
+
 		d.begin.FinalLSN = c.commit
 		for _, msg := range [][]byte{encodeRelation(c.id, "public", c.name, nativeColumns()), encodeInsert(c.id, nativeText())} {
 			if _, err := d.Decode(msg); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if ours := d.Event() != nil; ours != c.ours || d.Renamed() != c.renamed {
 			t.Errorf("%+v: got ours %t, renamed %t", c, ours, d.Renamed())
 		}
@@ -152,6 +160,7 @@ func TestTableSwapped(t *testing.T) {
 		}
 		return d.Event() != nil
 	}
+
 	decode := func(msg []byte) {
 		t.Helper()
 		if _, err := d.Decode(msg); err != nil {
@@ -161,18 +170,22 @@ func TestTableSwapped(t *testing.T) {
 	if !ours(1) {
 		t.Fatal("an outbox row was skipped")
 	}
+
 	decode(encodeRelation(1, "public", "outbox_old", nativeColumns()))
 	if ours(1) {
 		t.Error("a row of the renamed table became an event")
 	}
+
 	decode(encodeRelation(2, "public", "outbox", nativeColumns()))
 	if !ours(2) || ours(1) {
 		t.Error("events do not come only from the table that took the name")
 	}
+
 	decode(encodeRelation(3, "other", "outbox", nativeColumns()))
 	if ours(3) || !ours(2) {
 		t.Error("a table in another schema was treated as the outbox")
 	}
+
 	decode(encodeRelation(3, "public", "outbox", nativeColumns()))
 	if !ours(3) || ours(2) || ours(1) || !ours(3) {
 		t.Error("two relations were treated as the outbox")
@@ -201,9 +214,11 @@ func TestTypesAreBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if len(d.types) > maxTypes {
 		t.Errorf("%d types are cached", len(d.types))
 	}
+
 	last := uint32(firstUnfixedOID + 3*maxTypes - 1)
 	if d.typeOf(last) != typeInt8 {
 		t.Error("the newest domain is not known")
@@ -255,6 +270,7 @@ func TestCheckShape(t *testing.T) {
 		}
 		return catalogue, published
 	}
+
 	for name, change := range map[string]func([]column) []column{
 		"sound":      func(c []column) []column { return c },
 		"missing":    func(c []column) []column { return c[1:] },

@@ -25,6 +25,7 @@ func TestRows(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var names []string
 	for _, c := range r.Columns() {
 		names = append(names, c.Name)
@@ -32,10 +33,12 @@ func TestRows(t *testing.T) {
 	if want := 7; len(names) != want {
 		t.Fatalf("columns %v", names)
 	}
+
 	values := func() [][]byte {
 		return [][]byte{[]byte("2026-02-03 04:05:06.789+00"), []byte(`\x00ff`), []byte("42"),
 			[]byte("01234567-89ab-cdef-0123-456789abcdef"), []byte("Order"), []byte("aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee"), []byte("created")}
 	}
+
 	ev, err := r.Row(values(), false)
 	if err != nil {
 		t.Fatal(err)
@@ -44,6 +47,7 @@ func TestRows(t *testing.T) {
 		string(ev.AggregateID) != "aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee" || !ev.CreatedAt.Equal(time.Date(2026, 2, 3, 4, 5, 6, 789e6, time.UTC)) {
 		t.Errorf("event %+v", ev)
 	}
+
 	null := values()
 	null[1] = nil
 	if ev, err = r.Row(null, false); err != nil || ev.Payload != nil {
@@ -52,6 +56,7 @@ func TestRows(t *testing.T) {
 	if ev, err = r.Row(values(), true); err != nil || ev.Payload != nil || ev.RowID != 42 {
 		t.Errorf("a row that is too large: %+v, %v", ev, err)
 	}
+
 	null[4] = nil
 	var problem *RowError
 	if _, err = r.Row(null, false); !errors.As(err, &problem) || problem.RowID != 42 || problem.Column != "aggregate_type" {
@@ -60,6 +65,7 @@ func TestRows(t *testing.T) {
 	if _, err = r.Row(null[1:], false); err == nil {
 		t.Error("a row of too few columns was read")
 	}
+
 	cols.AggregateID = "unrelated"
 	var shape *ShapeError
 	if _, err := NewRows(table, cols, rowColumns, More{}); !errors.As(err, &shape) {

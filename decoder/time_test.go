@@ -13,6 +13,7 @@ func TestParseTimestamp(t *testing.T) {
 	utc := func(year int, month time.Month, day, hour, minute, second, micro int) time.Time {
 		return time.Date(year, month, day, hour, minute, second, micro*1000, time.UTC)
 	}
+
 	for _, test := range []struct {
 		text string
 		want time.Time
@@ -36,9 +37,11 @@ func TestParseTimestamp(t *testing.T) {
 			t.Errorf("%s: %s, %v, want %s", test.text, got, err, test.want)
 		}
 	}
+
 	if got, err := parseTimestamp([]byte("2026-11-30 10:00:00.25"), time.UTC); err != nil || !got.Equal(utc(2026, 11, 30, 10, 0, 0, 250000)) {
 		t.Errorf("timestamp: %s, %v", got, err)
 	}
+
 	for _, text := range []string{"", " ", "2026", "2026-11-30", "2026-11-30 10:00:00", "2026-11-30T10:00:00+00", "2026-11-30 10:00:00.+00",
 		"2026-11-30 10:00:00.1234567+00", "2026-02-30 10:00:00+00", "2026-13-01 10:00:00+00", "2026-00-01 10:00:00+00", "2026-01-00 10:00:00+00",
 		"2026-11-30 24:00:00+00", "2026-11-30 10:60:00+00", "2026-11-30 10:00:60+00", "2026-11-30 10:00:00+0", "2026-11-30 10:00:00+00:",
@@ -47,6 +50,7 @@ func TestParseTimestamp(t *testing.T) {
 			t.Errorf("%q reads as %s", text, got)
 		}
 	}
+
 	if got, err := parseTimestamp([]byte("2026-11-30 10:00:00+00"), time.UTC); err == nil {
 		t.Errorf("a timestamp with an offset reads as %s", got)
 	}
@@ -92,6 +96,7 @@ func TestHasZeroPublishedAt(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		if got := d.HasZeroPublishedAt(); got != c.want {
 			t.Errorf("%q: %v", c.value.data, got)
 		}

@@ -38,6 +38,7 @@ func TestHookCommitsNothingUnfinished(t *testing.T) {
 				}
 				committed.Store(true)
 			})
+
 			var client clientCapture
 			stop := env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, _ pgx.Tx, e inbox.Event) error {
 				if e.ID == "finished" {

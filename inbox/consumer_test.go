@@ -35,6 +35,7 @@ func TestConsumer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
+
 	binary := string([]byte{0, 0xff})
 	for _, r := range []*kgo.Record{
 		record("a", "a1"), record("b", "b1"), record("a", "a2"), record("a", "a1"), record("b", "b2"), record("a", "a3"),
@@ -49,6 +50,7 @@ func TestConsumer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
 	run := func(fails func(e inbox.Event) bool, want, deadLetters string) {
 		t.Helper()
@@ -62,10 +64,12 @@ func TestConsumer(t *testing.T) {
 			}
 			return nil
 		}}
+
 		done := make(chan error, 1)
 		go func() { done <- c.Run(ctx, kgo.SeedBrokers(broker.Addr()), kgo.ConsumeTopics("orders")) }()
 		limit, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
+
 		db.Eventually(limit, t, want, `SELECT string_agg(event, ' ' ORDER BY nr) FROM effects`)
 		db.Eventually(limit, t, deadLetters, `SELECT coalesce(string_agg(left(event_id, 10), ' ' ORDER BY id), 'nothing') FROM inbox_dead_letter`)
 		stop()
@@ -73,6 +77,7 @@ func TestConsumer(t *testing.T) {
 			t.Errorf("Run returned %v", err)
 		}
 	}
+
 	run(func(e inbox.Event) bool { return e.ID == "a2" || e.ID == "c1" }, "a1 b1 b2 b3", "a2 a3 c1 c2 orders/0/8 orders/0/9")
 	got := db.Text(t,
 		`SELECT concat_ws(' ', topic, key, convert_from(payload, 'UTF8'), headers->>'event_type', reason) FROM inbox_dead_letter WHERE event_id = 'a2'`)
@@ -90,6 +95,7 @@ func TestConsumerWithoutInbox(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := inbox.Consumer[pgx.Tx]{Inbox: in}
 	err = c.Run(t.Context(), kgo.SeedBrokers(harness.FakeKafka(t, localdev.BrokerOptions{}).Addr()), kgo.ConsumeTopics("orders"))
 	if err == nil || !strings.Contains(fmt.Sprint(err), "walrelay migrate inbox") {

@@ -69,6 +69,7 @@ func startHung(t *testing.T, opts ...kgo.Opt) *hungPartition {
 	h := &hungPartition{testEnv: newEnv(t), gate: newGate("1")}
 	payload := make([]byte, 800_000)
 	rand.Read(payload)
+
 	records := []*kgo.Record{withHeaders("payments", "p", "event_id", "first")}
 	for i := range hungRecords {
 		r := record("a", fmt.Sprint(i))
@@ -126,6 +127,7 @@ func TestRevokedPartitionIsCommittedAndResumed(t *testing.T) {
 		pausedWhenRevoked.Store(len(client.PauseFetchPartitions(nil)) > 0)
 		revoked.Store(true)
 	}))
+
 	revoked.Store(false)
 	h.client.Load().ForceRebalance()
 	eventually(t, "the caller's hook ran", revoked.Load)

@@ -19,6 +19,7 @@ func ExampleConsumer() {
 		if err != nil {
 			return err
 		}
+
 		billing := inbox.Consumer[pgx.Tx]{Inbox: events, Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 			var order struct{ Total json.Number }
 			if err := json.Unmarshal(e.Payload, &order); err != nil {

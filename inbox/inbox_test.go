@@ -73,6 +73,7 @@ func TestProcess(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer pool.Close()
+
 		in, err := inbox.NewSQL(pool, inbox.Config{Consumer: "billing"})
 		if err != nil {
 			t.Fatal(err)
@@ -91,12 +92,14 @@ func testProcess[Tx any](t *testing.T, db *harness.Database, in *inbox.Inbox[Tx]
 			t.Errorf("effects and claims are %s, want %s", got, want)
 		}
 	}
+
 	e := inbox.Event{ID: id, Topic: "orders"}
 	broken := errors.New("no such customer")
 	err := in.Process(t.Context(), e, func(tx Tx) error { return errors.Join(effect(tx), broken) })
 	if !errors.Is(err, broken) || !strings.Contains(err.Error(), id) {
 		t.Errorf("got %v, want the effect's error", err)
 	}
+
 	effects("0 of 0")
 	for range 3 {
 		if err := in.Process(t.Context(), e, effect); err != nil {
@@ -158,10 +161,12 @@ func BenchmarkProcess(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	effect := func(tx pgx.Tx) error {
 		_, err := tx.Exec(b.Context(), `INSERT INTO effects (event) VALUES ('e')`)
 		return err
 	}
+
 	n := 0
 	harness.Compare(b, func() error {
 		return pgx.BeginFunc(b.Context(), pool, func(tx pgx.Tx) error {

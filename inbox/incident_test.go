@@ -48,6 +48,7 @@ func runDeployment(settings string) error {
 	if err := json.Unmarshal([]byte(settings), &d); err != nil {
 		return err
 	}
+
 	ctx, stop := context.WithCancel(context.Background())
 	go func() {
 		defer stop()
@@ -59,6 +60,7 @@ func runDeployment(settings string) error {
 		return err
 	}
 	defer pool.Close()
+
 	in, err := inbox.New(pool, inbox.Config{Consumer: "billing"})
 	if err != nil {
 		return err
@@ -76,6 +78,7 @@ func (d deployment) handle(ctx context.Context, tx pgx.Tx, e inbox.Event) error 
 	if p.Bad && !d.Corrected {
 		return errors.New("unknown field")
 	}
+
 	_, err := tx.Exec(ctx, `INSERT INTO applied (key, sequence, instance, healthy, partition, wait_ms) VALUES ($1, $2, $3, $4, $5, $6)`,
 		string(e.Key), p.Sequence, d.Name, e.Topic == d.Healthy, e.Partition, time.Since(p.Sent).Seconds()*1000)
 	return err
@@ -85,6 +88,7 @@ func (d deployment) start(t testing.TB, name string) (stop, kill func()) {
 	d.Name = name
 	settings, err := json.Marshal(d)
 	check(t, err)
+
 	var stderr bytes.Buffer
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), envDeployment+"="+string(settings))
@@ -140,6 +144,7 @@ func (w *eventWriter) writeSteadily(t testing.TB, producer *kgo.Client, interval
 			}
 		}
 	})
+
 	stop = sync.OnceFunc(func() { close(stopped); check(t, group.Wait()) })
 	t.Cleanup(stop)
 	return stop
@@ -158,6 +163,7 @@ func (in incident) run(t testing.TB) (db *harness.Database, storing, recovery ti
 	db.Exec(t, `CREATE TABLE applied (nr bigserial, key text, sequence int, instance text, healthy bool, partition int, wait_ms float8)`)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute+time.Duration(in.failing)*50*time.Millisecond)
 	defer cancel()
+
 	await := func(condition string, args ...any) {
 		t.Helper()
 		for holds := false; !holds; time.Sleep(200 * time.Millisecond) {
@@ -167,10 +173,12 @@ func (in incident) run(t testing.TB) (db *harness.Database, storing, recovery ti
 
 	kafka := harness.Kafka(t)
 	producer := kafka.Client(t, kgo.ProducerLinger(0))
+
 	// The healthy topic has most of the partitions, so each consumer gets some of them.
 	d := deployment{Database: db.URL(), Brokers: kafka.Brokers(), Failing: kafka.Topic(t, 4), Healthy: kafka.Topic(t, 6), Tries: in.tries}
 	orders := eventWriter{topic: d.Failing, sequences: map[string]int{}}
 	users := eventWriter{topic: d.Healthy, sequences: map[string]int{}}
+
 	// Half of the failing events have a key of their own, and the others queue behind ten busy keys, as do some good events.
 	writeQuarter := func() {
 		var records []*kgo.Record
@@ -179,6 +187,7 @@ func (in incident) run(t testing.TB) (db *harness.Database, storing, recovery ti
 				orders.next(fmt.Sprint("order", orders.total), incidentPayload{Bad: true}),
 				orders.next(fmt.Sprint("busy", i%10), incidentPayload{Bad: true}))
 		}
+
 		for i := range 10 {
 			records = append(records, orders.next(fmt.Sprint("busy", i), incidentPayload{}), orders.next(fmt.Sprint("good", i), incidentPayload{}))
 		}
@@ -189,15 +198,18 @@ func (in incident) run(t testing.TB) (db *harness.Database, storing, recovery ti
 	stopSurvivor, _ := d.start(t, "survivor")
 	check(t, producer.ProduceSync(ctx, orders.next("good0", incidentPayload{})).FirstErr())
 	await(`count(*) > 0 FROM applied`)
+
 	stopUsers := users.writeSteadily(t, producer, in.goodEvery)
 	began := time.Now()
 	writeQuarter()
 	writeQuarter()
 	await(stored, in.failing/4)
+
 	_, kill := d.start(t, "victim")
 	await(`count(*) > 0 FROM applied WHERE instance = 'victim' AND healthy`)
 	writeQuarter()
 	await(stored, in.failing/2)
+
 	kill()
 	writeQuarter()
 	await(`count(*) = 41 FROM applied WHERE key LIKE 'good%'`)
@@ -213,6 +225,7 @@ func (in incident) run(t testing.TB) (db *harness.Database, storing, recovery ti
 	stopSecond, _ := d.start(t, "corrected")
 	writeQuarter()
 	await(`count(*) >= $1 AND NOT EXISTS (SELECT FROM inbox_dead_letter) FROM applied`, orders.total+users.total)
+
 	recovery = time.Since(began)
 	stopFirst()
 	stopSecond()

@@ -81,6 +81,7 @@ func TestHandlerCanUseThePool(t *testing.T) {
 		}
 		return pool.Ping(ctx)
 	}}
+
 	var polled pollCounter
 	env.produce(t, payment("p", "first"))
 	startConsumer(t, c, env.broker, kgo.ConsumeTopics("payments"), kgo.ConsumerGroup("payments"), kgo.WithHooks(&polled))
@@ -107,6 +108,7 @@ func TestConnectionsAreLimited(t *testing.T) {
 			pool, err := sql.Open("pgx", env.db.URL())
 			check(t, err)
 			t.Cleanup(func() { check(t, pool.Close()) })
+
 			in, err := inbox.NewSQL(pool, inbox.Config{Consumer: "billing"})
 			check(t, err)
 			pool.SetMaxOpenConns(poolSize)

@@ -40,6 +40,7 @@ func TestPollingStopsWhileTheQueuesAreFull(t *testing.T) {
 		// Each fetch returns one record, and each rebalance revokes all partitions.
 		return env.start(t, c, kgo.FetchMaxBytes(1), kgo.Balancers(kgo.RangeBalancer()), kgo.WithHooks(&polled, &client))
 	}
+
 	expectPolled := func(want int32) {
 		t.Helper()
 		eventually(t, "the queues were full", func() bool { return polled.Load() >= want })

@@ -55,6 +55,7 @@ func TestOutageEndsForABusyKey(t *testing.T) {
 		}
 		return service.handle(ctx, tx, e)
 	}})
+
 	producer := env.producer(t)
 	var written []string
 	writeUntil := func(what string, holds func() bool) {
@@ -252,6 +253,7 @@ func TestSmallPoolLeavesRetriesToThePass(t *testing.T) {
 			env.db.Exec(t, `SELECT inbox_set_aside('billing', key, 'orders', key, null, null, 'timeout') FROM unnest('{a, b}'::text[]) key`)
 			in, err := inbox.New(env.pool(t, poolSize), inbox.Config{Consumer: "billing"})
 			check(t, err)
+
 			retries := newBarrier()
 			c := inbox.Consumer[pgx.Tx]{Inbox: in, Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 				if e.Offset < 0 {

@@ -117,6 +117,7 @@ func TestIdentitySurvivesPanicAndRetry(t *testing.T) {
 			withHeaders("orders", "d", "id", "forwarded", "ce_id", "2"),
 			withHeaders("orders", "e", "id", "forwarded", "content-type", "application/cloudevents+json"))
 	}
+
 	produce()
 	stop := env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 		panic(errors.Join(recordEffect(ctx, tx, e), errors.New("bug")))
@@ -170,6 +171,7 @@ func TestRebalanceDuringFailingHandler(t *testing.T) {
 	env.produce(t, record("a", "1"))
 	entered := make(chan struct{})
 	release := make(chan struct{})
+
 	// The range balancer assigns the only partition to the lowest instance id.
 	balancer := kgo.Balancers(kgo.RangeBalancer())
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, _ pgx.Tx, _ inbox.Event) error {
@@ -180,10 +182,12 @@ func TestRebalanceDuringFailingHandler(t *testing.T) {
 		}
 		return errors.New("timeout")
 	}}, balancer, kgo.InstanceID("2"))
+
 	<-entered
 	env.start(t, inbox.Consumer[pgx.Tx]{}, balancer, kgo.InstanceID("1"))
 	const sessions = `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND `
 	env.await(t, sessions+`wait_event = 'transactionid'`, "1")
+
 	close(release)
 	env.await(t, sortedEffects, "a:1")
 	env.await(t, sessions+`backend_xid IS NOT NULL`, "0")

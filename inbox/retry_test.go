@@ -96,12 +96,14 @@ func TestRunOfFailuresOmitsTheBackoff(t *testing.T) {
 		if e.ID == "outage" && calls[len(calls)-1] != e.ID {
 			db.Load().refusals.Store(2)
 		}
+
 		calls = append(calls, e.ID)
 		if e.ID == "good" {
 			return nil
 		}
 		return errBug
 	}})
+
 	db.Store(observed)
 	for _, id := range strings.Fields("1 2 3 4 outage 5 good 6") {
 		env.produce(t, record(id, id))
@@ -121,6 +123,7 @@ func TestPermanentErrorIsStoredAtOnceAndRetriedLater(t *testing.T) {
 	if inbox.Permanent(nil) != nil || !errors.Is(inbox.Permanent(errBug), errBug) {
 		t.Error("Permanent changes the error that it wraps")
 	}
+
 	env := newEnv(t)
 	var calls atomic.Int32
 	_, stop := env.startAfterPass(t, inbox.Consumer[pgx.Tx]{Tries: 5, Handle: func(_ context.Context, _ pgx.Tx, e inbox.Event) error {
@@ -129,6 +132,7 @@ func TestPermanentErrorIsStoredAtOnceAndRetriedLater(t *testing.T) {
 		}
 		return fmt.Errorf("parse: %w", inbox.Permanent(errBug))
 	}})
+
 	env.produce(t, record("a", "1"), record("a", "2"), record("a", "3"))
 	env.await(t, deadLetterCount, "3")
 	stop()
@@ -174,6 +178,7 @@ func TestKeyIsNotBlockedAgainAfterItsLastRetry(t *testing.T) {
 	rival := env.db.Connect(t) // its uncommitted row delays the consumer's
 	_, err := rival.Exec(t.Context(), `BEGIN; SELECT inbox_set_aside('billing', '2', 'orders', 'a', null, null, 'blocked')`)
 	check(t, err)
+
 	env.produce(t, record("a", "2"), payment("p", "3"))
 	first := newGate("1")
 	rest := newGate("slow")
@@ -184,6 +189,7 @@ func TestKeyIsNotBlockedAgainAfterItsLastRetry(t *testing.T) {
 		return rest.handle(ctx, tx, e)
 	}})
 	env.await(t, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'transactionid'`, "1")
+
 	close(first.open)
 	eventually(t, "the pass had left the key", rest.entered.Load)
 	_, err = rival.Exec(t.Context(), `ROLLBACK`)
@@ -203,6 +209,7 @@ func TestPassLogsOneSummary(t *testing.T) {
 		return last.handle(ctx, tx, e)
 	}})
 	eventually(t, "the pass reached the last event", last.entered.Load)
+
 	stop()
 	if got := output.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, `"dead letters retried" handled=2 failed=3 stack=`) {
 		t.Errorf("log:\n%s", got)
@@ -216,10 +223,12 @@ func TestSingleConnectionIsShared(t *testing.T) {
 			acquired, err := env.conn.(*pgxpool.Pool).Acquire(t.Context())
 			check(t, err)
 			t.Cleanup(acquired.Release)
+
 			env.conn = acquired
 			if kind == "own" {
 				env.conn = env.db.Connect(t)
 			}
+
 			env.db.Exec(t, `INSERT INTO inbox VALUES ('billing', 'old', 't', now() - interval '2 days');
 				SELECT inbox_set_aside('billing', 'stored' || n, 'orders', 'a', null, null, 'bug') FROM generate_series(1, 100) n`)
 			env.produce(t, record("a", "1"), record("b", "2"), withHeaders("payments", "c", "event_id", "3"))
@@ -227,6 +236,7 @@ func TestSingleConnectionIsShared(t *testing.T) {
 			stop := env.start(t, inbox.Consumer[pgx.Tx]{Keep: time.Hour, Log: log})
 			env.await(t, `SELECT count(*) FROM effects`, "103")
 			env.await(t, `SELECT count(*) FROM inbox WHERE event_id = 'old'`, "0")
+
 			stop()
 			if strings.Contains(output.String(), "level=WARN") {
 				t.Errorf("log:\n%s", output)
@@ -239,6 +249,7 @@ func TestInboxIsUpgradedUnderARunningConsumer(t *testing.T) {
 	env := newEnv(t)
 	released, err := os.ReadFile("../migrations/testdata/ecf6d22a/inbox.sql")
 	check(t, err)
+
 	env.db.Exec(t, `DROP TABLE inbox_dead_letter CASCADE; DROP FUNCTION inbox_first_of_key;`+string(released))
 	env.db.Exec(t, `SELECT inbox_set_aside('billing', '1', 'orders', 'a', null, null, 'bug')`)
 	env.produce(t, record("a", "2"), payment("b", "3"))

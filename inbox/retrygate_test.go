@@ -24,6 +24,7 @@ func TestRetryGate(t *testing.T) {
 				if !g.enter() {
 					t.Fatal("a new gate is closed")
 				}
+
 				time.AfterFunc(c.takes, func() {
 					if c.fails {
 						g.closeFor(retryPause)

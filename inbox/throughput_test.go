@@ -50,6 +50,7 @@ func (load backlog) consume(b *testing.B) (took time.Duration) {
 		records[i].Value = make([]byte, load.bytes)
 		rand.Read(records[i].Value)
 	}
+
 	if err := kafka.Client(b).ProduceSync(b.Context(), records...).FirstErr(); err != nil {
 		b.Fatal(err)
 	}
@@ -58,6 +59,7 @@ func (load backlog) consume(b *testing.B) (took time.Duration) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	ctx, stop := context.WithCancel(b.Context())
 	defer stop()
 	var handled atomic.Int64

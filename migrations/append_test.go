@@ -13,6 +13,7 @@ func TestAppendOnExistingTables(t *testing.T) {
 		ids    = `id bigserial primary key, event_id uuid, `
 		values = `aggregate_type text, aggregate_id text, event_type text, payload jsonb`
 	)
+
 	rowID := func(o *Options) { o.Columns.EventID = "-" }
 	pending := func(text string) func(*Options) { return func(o *Options) { o.Pending = text } }
 	for name, c := range map[string]struct {
@@ -71,6 +72,7 @@ func TestAppendOnExistingTables(t *testing.T) {
 				}
 				return
 			}
+
 			idColumn := strings.Replace(o.Columns.EventID, "-", "id", 1)
 			for _, call := range []string{
 				`outbox_append('Order', 42, 'Created', '{"id": 42}')`,
@@ -79,6 +81,7 @@ func TestAppendOnExistingTables(t *testing.T) {
 				id := text(t, conn, call)
 				expect(t, conn, fmt.Sprintf(`select %s from outbox where %s = '%s'`, c.read, idColumn, id), c.want)
 			}
+
 			if c.bad != "" {
 				refuses(t, conn, `select outbox_append(`+c.bad+`)`, "22023", c.why)
 			}
@@ -105,6 +108,7 @@ func TestTriggersResolveUnqualifiedNames(t *testing.T) {
 	if _, err := Up(t.Context(), conn, o); !strings.Contains(fmt.Sprint(err), fix) {
 		t.Fatalf("with a world-writable schema: %v", err)
 	}
+
 	exec(t, conn, fix)
 	mustUp(t, conn, o)
 	exec(t, conn, both)

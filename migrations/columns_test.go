@@ -23,6 +23,7 @@ func TestUnmappedColumnsAreNotCreated(t *testing.T) {
 		c.Topic = "-"
 		c.PartitionKey = "-"
 		c.PublishedAt = "-"
+
 		for range 2 {
 			if _, err := Up(t.Context(), conn, o); err != nil {
 				t.Fatalf("partitioned=%v: %v", partitioned, err)
@@ -92,6 +93,7 @@ func TestNewTableFollowsTheMappings(t *testing.T) {
 				o.Functions = true
 				o.Payload = "json"
 				c.configure(&o.Columns)
+
 				for range 2 { // the second call checks the table as the relay does
 					if _, err := Up(t.Context(), conn, o); err != nil {
 						t.Fatal(err)

@@ -79,6 +79,7 @@ func TestFunctionsIgnoreOverloads(t *testing.T) {
 			mustUp(t, owner, o)
 			exec(t, owner, firstStartSQL(o))
 			expect(t, owner, `select distinct proconfig[1] from pg_proc where prosecdef`, "search_path=pg_catalog, public, pg_temp")
+
 			// UNNEST with several arguments is syntax.
 			expect(t, owner, `select string_agg(distinct m[1], ' ')
 				from pg_proc, regexp_matches(regexp_replace(prosrc, '--[^\n]*', '', 'g'), '(?<![\w."])(\w+)\(', 'g') m
@@ -115,6 +116,7 @@ func TestNotifyTriggerIgnoresOverloads(t *testing.T) {
 	if !strings.Contains(fresh, safeChannel) {
 		t.Fatalf("a new trigger function is\n%s", fresh)
 	}
+
 	exec(t, conn, strings.Replace(fresh, safeChannel, releasedChannel, 1))
 	installRelease(t, conn, o)
 	mustUp(t, conn, defaults(t))
@@ -134,13 +136,16 @@ func TestFunctionsIgnoreTemporaryTypes(t *testing.T) {
 		exec(t, owner, firstStartSQL(o))
 		service := executor(t, db, owner)
 		exec(t, service, failing)
+
 		for _, name := range strings.Fields("text uuid jsonb inet pg_lsn") {
 			exec(t, service, `create domain pg_temp.`+name+` as pg_catalog.`+name+` check (pg_temp.fail())`)
 		}
+
 		exec(t, service, `select plpgsql_validator(p.oid) from pg_proc p join pg_language l on l.oid = prolang
 			where pronamespace = 'public'::regnamespace and lanname = 'plpgsql'`)
 		exec(t, service, `do $$ begin perform inbox_original_id('1', 'a', null); end $$`)
 		exec(t, service, everyFunction)
+
 		// The validator compiles for arguments without a collation, which is what two conflicting ones amount to.
 		exec(t, service, `create temp table two (a pg_catalog.text collate "C", b pg_catalog.text collate "POSIX"); insert into two values ('a', 'b')`)
 		for _, function := range []string{"outbox_append", "outbox_emit"} {
@@ -176,21 +181,25 @@ func TestScriptsIgnoreOverloads(t *testing.T) {
 	role := harness.Name(t)
 	mustUp(t, conn, defaults(t))
 	t.Cleanup(func() { db.DropRole(t, role) })
+
 	exec(t, conn, overloads+failing)
 	for _, name := range strings.Fields("text name jsonb oid regclass regrole regprocedure") {
 		exec(t, conn, `create domain pg_temp.`+name+` as pg_catalog.`+name+` check (pg_temp.fail())`)
 	}
+
 	exec(t, conn, `set search_path = public, pg_catalog`)
 	o.KeepDeadLetters = true
 	all, err := All(o)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range all {
 		if m.Version == functionsVersion {
 			exec(t, conn, m.SQL)
 		}
 	}
+
 	for _, after := range []string{"keep", "mark", "delete"} {
 		exec(t, conn, roleSQL(t, o, role, after))
 	}

@@ -48,10 +48,12 @@ func emitted(t *testing.T, conn *pgx.Conn, o Options) (all []map[string]json.Raw
 		'proto_version', '1', 'publication_names', $2, 'messages', 'true')
 		where substr(data, 1, 2) = '\x4d01' and substr(data, 11, length($3::text) + 1) = convert_to($3, 'UTF8') || '\x00'::bytea`,
 		o.Slot, o.Publication, o.MessagePrefix)
+
 	contents, err := pgx.CollectRows(rows, pgx.RowTo[[]byte])
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, content := range contents {
 		var fields map[string]json.RawMessage
 		if err := json.Unmarshal(content, &fields); err != nil {
@@ -71,6 +73,7 @@ func TestEmitMatchesAppend(t *testing.T) {
 		optional = `headers jsonb, topic text, partition_key text, `
 		document = `'{"b":  null, "a": [null, {"c": null}], "b": "ü\\ \"\n", "n": 1.50}'`
 	)
+
 	common := []string{document, document + `::json`, document + `::jsonb`, `convert_to(` + document + `, 'UTF8')`, `null`, `'"null"'`,
 		`'1', '{"h": null, "i": "x"}', 'key', 'topic'`, `'1', '[]'`}
 	for name, c := range map[string]struct {
@@ -105,10 +108,12 @@ func TestEmitMatchesAppend(t *testing.T) {
 			if c.configure != nil {
 				c.configure(&o)
 			}
+
 			mustUp(t, conn, o)
 			exec(t, conn, firstStartSQL(o))
 			service := executor(t, db, conn)
 			exec(t, service, `set bytea_output = 'escape'`)
+
 			for _, call := range c.calls {
 				exec(t, service, `begin`) // for the same created_at
 				id := text(t, service, `outbox_emit('Order', 42, 'Created', `+call+`)`)
@@ -117,10 +122,12 @@ func TestEmitMatchesAppend(t *testing.T) {
 				if count := text(t, conn, `select count(*) from outbox`); count != "1" {
 					t.Fatalf("both functions inserted %s rows", count)
 				}
+
 				var want map[string]json.RawMessage
 				if err := json.Unmarshal([]byte(text(t, conn, `select to_json(outbox) from outbox`)), &want); err != nil {
 					t.Fatal(err)
 				}
+
 				maps.DeleteFunc(want, func(column string, _ json.RawMessage) bool {
 					return column == "id" && o.Columns.EventID != "-"
 				})
@@ -141,6 +148,7 @@ func TestEmitRejects(t *testing.T) {
 	o := emitOptions(t)
 	mustUp(t, conn, o)
 	exec(t, conn, firstStartSQL(o))
+
 	for _, c := range []struct{ call, code, words string }{
 		{`'', 1, 'e', '{}'`, "22023", "outbox_emit: aggregate_type is empty"},
 		{`'a', 1, 'e', '{}', topic => 't'`, "22023", "has no column topic"},
@@ -154,6 +162,7 @@ func TestEmitRejects(t *testing.T) {
 	} {
 		refuses(t, conn, `select outbox_emit(`+c.call+`)`, c.code, c.words)
 	}
+
 	exec(t, conn, `begin; select outbox_emit('a', 1, 'e', '{}'); rollback`)
 	exec(t, conn, `alter table outbox alter payload type jsonb`)
 	o.Functions = true
@@ -172,6 +181,7 @@ func TestEmitRejects(t *testing.T) {
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), "no event id column that can hold a UUID") {
 		t.Errorf("a table whose only id is a number: %v", err)
 	}
+
 	all, err := All(o)
 	if err != nil {
 		t.Fatal(err)
@@ -210,16 +220,19 @@ func testEmitSlot(t *testing.T, server *harness.Server) {
 	if err := names.Resolve(t.Context(), conn, o.Table); err != nil {
 		t.Fatal(err)
 	}
+
 	o.Slot = names.Slot()
 	exec(t, conn, recordSQL(o))
 	exec(t, other, `begin; select pg_current_xact_id()`)
 	creation := db.Connect(t).PgConn().Exec(t.Context(), createSlotSQL(o.Slot))
 	db.Eventually(t.Context(), t, "2", `select count(*) from pg_replication_slots`)
+
 	refuses(t, conn, emit, "55000", `"`+o.Slot+`" is still being created`)
 	exec(t, other, `commit`)
 	if err := creation.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	exec(t, conn, emit)
 	if got := emitted(t, conn, o); len(got) != 1 {
 		t.Errorf("the slot has %d messages, want 1", len(got))
@@ -261,12 +274,14 @@ func TestEmitFollowsTheSettings(t *testing.T) {
 	if problem, err := EmitterProblem(t.Context(), conn, o.Table); problem == "" || err != nil {
 		t.Errorf("a new default is not noticed: %v", err)
 	}
+
 	withoutPrefix := defaults(t)
 	withoutPrefix.Functions = true
 	mustUp(t, conn, withoutPrefix)
 	if problem, err := EmitterProblem(t.Context(), conn, o.Table); problem != "" || err != nil {
 		t.Errorf("after --functions: %q, %v", problem, err)
 	}
+
 	all, err := Emitters(t.Context(), conn, o.Table)
 	if err != nil || len(all) != 8 || all[0].Prefix != o.MessagePrefix {
 		t.Errorf("installed: %+v, %v", all, err)
@@ -319,6 +334,7 @@ func TestRoleMayEmit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	exec(t, conn, sql)
 	t.Cleanup(func() { db.DropRole(t, role) })
 	if text(t, conn, `has_function_privilege($1, $2, 'execute')`, role, signature) != "true" {
@@ -341,6 +357,7 @@ func BenchmarkEmitSlotCheck(b *testing.B) {
 	if err := names.Resolve(b.Context(), conn, o.Table); err != nil {
 		b.Fatal(err)
 	}
+
 	o.Slot = names.Slot()
 	db.Exec(b, firstStartSQL(o))
 	definition := db.Text(b, `select pg_get_functiondef('outbox_emit(text, text, text, text, jsonb, text, text, uuid)'::regprocedure)`)
@@ -354,9 +371,11 @@ func BenchmarkEmitSlotCheck(b *testing.B) {
 			for n in 1 .. %d loop id := outbox_%[1]s('Order', n::text, 'Created', '{"note": "%[3]s"}'); commit; end loop; end $$`,
 			function, calls, strings.Repeat("x", 288)))
 	}
+
 	if _, err := conn.Exec(b.Context(), `set synchronous_commit = off`); err != nil {
 		b.Fatal(err)
 	}
+
 	times := map[string][]float64{}
 	for b.Loop() {
 		for _, function := range functions {
@@ -368,6 +387,7 @@ func BenchmarkEmitSlotCheck(b *testing.B) {
 			times[function] = append(times[function], float64(time.Since(began).Microseconds())/calls)
 		}
 	}
+
 	for function, all := range times {
 		slices.Sort(all)
 		b.ReportMetric(all[len(all)/2], "µs/"+function)

@@ -49,6 +49,7 @@ func TestDeadLetterTableHasNoEnums(t *testing.T) {
 		conn := server.Database(t).Connect(t)
 		o := defaults(t)
 		exec(t, conn, enumOutbox)
+
 		for _, c := range []struct {
 			name   string
 			create func()
@@ -152,6 +153,7 @@ func TestDeadLetterArrivesDuringTheConversion(t *testing.T) {
 			end $$; commit`)
 		committed <- err
 	}()
+
 	mustUp(t, conn, o)
 	if err := <-committed; err != nil {
 		t.Fatal(err)

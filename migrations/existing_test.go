@@ -27,6 +27,7 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 	db := database(t)
 	conn := db.Connect(t)
 	exec(t, conn, `create foreign data wrapper nowhere; create server nowhere foreign data wrapper nowhere; create schema "Shop"`)
+
 	for name, c := range map[string]struct {
 		table string // the default is public.outbox
 		sql   string
@@ -70,6 +71,7 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			_, relay := o.relay(conn).Inspect(t.Context(), conn)
 			_, status := Status(t.Context(), conn, o)
 			_, printed := PrintMissing(t.Context(), conn, o)
@@ -79,12 +81,14 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 				}
 				return
 			}
+
 			_, up := Up(t.Context(), conn, o)
 			for who, err := range map[string]error{"status": status, "print": printed, "up": up} {
 				if fmt.Sprint(err) != fmt.Sprint(relay) {
 					t.Errorf("%s reports: %v\nthe relay reports: %v", who, err, relay)
 				}
 			}
+
 			problems, _ := errors.AsType[postgres.Problems](postgres.Join(relay))
 			var lines []string
 			for _, problem := range problems {
@@ -93,6 +97,7 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 			if len(lines) != len(c.want) {
 				t.Fatalf("%d problems are reported, want %d: %v", len(lines), len(c.want), relay)
 			}
+
 			for i, want := range c.want {
 				if !strings.Contains(lines[i], want) {
 					t.Errorf("no %q in: %s", want, lines[i])
@@ -145,6 +150,7 @@ func TestSimilarTablePreventsDefaultOutbox(t *testing.T) {
 			if _, err := o.relay(conn).Inspect(t.Context(), conn); !strings.Contains(fmt.Sprint(err), c.like) {
 				t.Errorf("the relay reports %v", err)
 			}
+
 			o.Chosen = true
 			steps, err := Status(t.Context(), conn, o)
 			if err != nil || !strings.Contains(strings.Join(steps[0].Notes, ""), c.like) {
@@ -165,6 +171,7 @@ func TestPrintMissing(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var got []string
 		for _, makes := range regexp.MustCompile(`(?m)^create (\w+)`).FindAllStringSubmatch(sql, -1) {
 			got = append(got, makes[1])
@@ -174,6 +181,7 @@ func TestPrintMissing(t *testing.T) {
 		}
 		exec(t, conn, "begin;"+sql+";commit")
 	}
+
 	missing("publication", "table", "table", "index", "index", "index", "index")
 	missing()
 	o.Notify = true
@@ -187,6 +195,7 @@ func TestMultipleOutboxes(t *testing.T) {
 	exec(t, conn, `create schema "Shop"`)
 	o := defaults(t)
 	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
+
 	for table, name := range map[string]string{"outbox2": "walrelay_outbox2", "Shop.Bestellungen für Köln": "walrelay_shop_bestellungen_f_r_k_ln"} {
 		second := o
 		second.Table, _ = outbox.ParseTable(table)
@@ -195,6 +204,7 @@ func TestMultipleOutboxes(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		names := slot.NewNames(slot.DefaultName, slot.DefaultName)
 		if err := names.Resolve(t.Context(), conn, second.Table); err != nil || names.Slot() != name || names.Publication() != name {
 			t.Errorf("%s: slot %s, publication %s, %v", table, names.Slot(), names.Publication(), err)
@@ -223,6 +233,7 @@ func TestMigrateWithoutTheRelaysSettings(t *testing.T) {
 	if _, err := Up(t.Context(), conn, o); err == nil {
 		t.Error("a table without published_at was accepted")
 	}
+
 	o.After = checkpoint.Delete
 	up(t, conn, o, "found applied-now applied-now applied-now applied-now applied-now")
 	o.After = ""
@@ -239,6 +250,7 @@ func TestRowLevelSecurity(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	exec(t, owner, sql)
 	relay := connectAs(t, owner, role)
 	t.Cleanup(func() {
@@ -251,6 +263,7 @@ func TestRowLevelSecurity(t *testing.T) {
 			}
 		}
 	})
+
 	for _, c := range []struct {
 		sql    string
 		hidden int // number of tables that must be reported

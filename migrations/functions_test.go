@@ -73,6 +73,7 @@ func TestAppendFunction(t *testing.T) {
 				t.Errorf("%s wrote %s", call, got)
 			}
 		}
+
 		if got := text(t, owner,
 			`select concat_ws(' ', headers, partition_key, topic, event_id) `+
 				`from outbox where topic is not null`); got != `{"h": "x"} key topic 01930000-0000-7000-8000-00000000002a` {
@@ -97,6 +98,7 @@ func TestAppendFunction(t *testing.T) {
 		} {
 			refuses(t, service, `select outbox_append(`+call+`)`, "22023", words)
 		}
+
 		refuses(t, service, `select outbox_append('a', '1', 'e', 'no JSON')`, "22P02", "invalid input syntax for type json")
 		refuses(t, service, `insert into outbox (aggregate_type) values ('a')`, "42501", "permission denied for table outbox")
 		if after := text(t, owner, `select count(*) from outbox`); after != before {
@@ -111,6 +113,7 @@ func TestAppendManyFunction(t *testing.T) {
 		{"aggregate_type": "Order", "aggregate_id": 7, "event_type": "Created", "payload": {"it''s": "\"quoted\""}, "headers": {"h": "x"}},
 		{"aggregate_type": "Order", "aggregate_id": "7", "event_type": "Deleted", "payload": null, "headers": [], "topic": "t", "partition_key": "k"}]')
 		with ordinality e (id, n)`)
+
 	want := text(t, owner, `select string_agg(event_id::text, ' ' order by id) from outbox`)
 	if ids != want || len(ids) != 2*36+1 {
 		t.Errorf("the ids are %s; in the table, in its order: %s", ids, want)
@@ -120,6 +123,7 @@ func TestAppendManyFunction(t *testing.T) {
 			`from outbox`); got != `7 Created {"it's": "\"quoted\""} {"h": "x"}; 7 Deleted t k` {
 		t.Errorf("stored rows: %s", got)
 	}
+
 	good := `{"aggregate_type": "a", "aggregate_id": "1", "event_type": "e"}`
 	for events, words := range map[string]string{
 		`{}`:                                     "expected a JSON array of events",
@@ -129,6 +133,7 @@ func TestAppendManyFunction(t *testing.T) {
 	} {
 		refuses(t, service, `select outbox_append_many('`+events+`')`, "22023", words)
 	}
+
 	if got := text(t, owner, `select count(*) from outbox`); got != "2" {
 		t.Errorf("%s rows: a rejected batch was partly written", got)
 	}
@@ -141,6 +146,7 @@ func TestFunctionsFollowTheTable(t *testing.T) {
 	exec(t, owner, `create schema "Shop"; create type "Shop".kind as enum ('Order');
 		create table "Shop"."my ""events" (nr bigserial primary key, "%s id" uuid not null unique, kind "Shop".kind not null, aggregate_id bigint not null,
 		event_type varchar(7) not null, payload bytea, at timestamptz not null, published_at timestamptz);`)
+
 	o := defaults(t)
 	o.Functions = true
 	o.Chosen = true
@@ -200,15 +206,18 @@ func testClaim(t *testing.T, consumer *pgx.Conn) {
 	if got := text(t, consumer, `inbox_claim('billing', 'e1')`); got != "true" {
 		t.Errorf("claiming a new event returned %s", got)
 	}
+
 	exec(t, consumer, `rollback`)
 	exec(t, consumer, `begin`)
 	if got := text(t, consumer, `inbox_claim('billing', 'e1')`); got != "true" {
 		t.Errorf("after a rollback the event is %s", got)
 	}
+
 	exec(t, consumer, `commit; begin`)
 	if got := text(t, consumer, `inbox_claim('billing', 'e1')`); got != "false" {
 		t.Errorf("claiming a duplicate returned %s", got)
 	}
+
 	exec(t, consumer, `rollback`)
 	refuses(t, consumer, `begin; select inbox_claim('billing', null)`, "22023", "the event has no id")
 	refuses(t, consumer, `begin; select inbox_claim('billing', '')`, "22023", "the event has no id")
@@ -239,6 +248,7 @@ func TestExistingInboxTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	exec(t, owner, `create table inbox (event_id text, topic varchar(200) not null, processed_at timestamp default now())`)
 	refuses(t, owner, sql, "P0001", "has no unique key on event_id")
 	exec(t, owner, `alter table inbox add primary key (event_id); insert into inbox values ('e0', 'orders')`)
@@ -250,6 +260,7 @@ func TestExistingInboxTable(t *testing.T) {
 	if got := text(t, consumer, `inbox_claim('billing', 'e0')`); got != "false" {
 		t.Errorf("an event that was handled before is %s", got)
 	}
+
 	exec(t, consumer, `rollback`)
 	if got := text(t, owner,
 		`select string_agg(topic || ' ' || (processed_at > now() - interval '1 day'), '; ' order by event_id) from inbox`); got != "orders true; billing true" {
@@ -264,6 +275,7 @@ func TestExistingInboxTable(t *testing.T) {
 	if sql, err = Inbox(outbox.Table{Schema: "public", Name: "done"}); err != nil {
 		t.Fatal(err)
 	}
+
 	exec(t, owner, sql)
 	exec(t, owner, `begin`)
 	if got := text(t, owner, `done_claim('billing', '01930000-0000-7000-8000-00000000002a'::uuid)`) + text(t, owner,

@@ -66,11 +66,13 @@ func TestDefaultTableAcceptsEmptyHeaders(t *testing.T) {
 				addDay(-10)
 				refuses(t, conn, insertHeaders(o, "null"), "23514", "check constraint")
 			}
+
 			mustUp(t, conn, o)
 			expectRelaxedCheck(t, conn, o)
 			if notes := up(t, conn, o, allApplied)[0].Notes; len(notes) > 0 {
 				t.Errorf("%+v: notes of a second run: %q", c, notes)
 			}
+
 			// PostgreSQL scans a table only to validate a constraint.
 			expect(t, conn, `select convalidated from pg_constraint where contype = 'c' and conrelid = `+literal(o.Table.SQL())+`::regclass`, fmt.Sprint(!c.existing))
 			addDay(-20)
@@ -103,6 +105,7 @@ func TestHeadersCheckThatUpLeaves(t *testing.T) {
 				exec(t, owner, `delete from walrelay_migrations where version = 1`)
 				want = "found applied applied applied applied applied"
 			}
+
 			notes := up(t, conn, o, want)[0].Notes
 			exec(t, writer, `rollback`)
 			refuses(t, writer, insertHeaders(o, "null"), "23514", "check constraint")
@@ -147,6 +150,7 @@ func TestOnlyACheckWithTheGeneratedNameIsReplaced(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		exec(t, conn, printed)
 		if c.constraint == "" {
 			expectRelaxedCheck(t, conn, o)

@@ -20,6 +20,7 @@ func pagesRead(t *testing.T, conn *pgx.Conn, statement string) int {
 			Read int `json:"Shared Read Blocks"`
 		}
 	}
+
 	for range 7 { // PostgreSQL can change to a generic plan at the sixth execution
 		exec(t, conn, `begin`)
 		if err := conn.QueryRow(t.Context(), `explain (analyze, buffers, format json) `+statement).Scan(&plans); err != nil {
@@ -36,6 +37,7 @@ func TestLongQueueDoesNotSlowDownTheInbox(t *testing.T) {
 		installInbox(t, conn)
 		exec(t, conn, `alter table inbox_dead_letter set (autovacuum_enabled = off);
 			select inbox_set_aside('c', 'first', 't', 'busy', null, null, ''); analyze inbox_dead_letter`)
+
 		// The session caches its plans while the table is small.
 		pagesRead(t, conn, `select inbox_claim('c', event_id, topic, key), inbox_set_aside('c', 'new', 't', 'k', null, null, '') from inbox_next('c')`)
 		exec(t, conn, `insert into inbox_dead_letter (consumer, event_id, topic, key, reason) select 'c', n, 't', 'busy', '' from generate_series(1, 100000) n`)
@@ -101,6 +103,7 @@ func TestDocumentedAlertFindsOldDeadLetters(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	blocks := regexp.MustCompile("(?s)### Alert on failed events.*?```sql\n(.*?);.*?```sql\n(.*?)monitoring;").FindStringSubmatch(string(page))
 	if blocks == nil {
 		t.Fatal("consumers.md has no alert")
@@ -114,6 +117,7 @@ func TestDocumentedAlertFindsOldDeadLetters(t *testing.T) {
 	exec(t, conn, `insert into inbox_dead_letter (consumer, event_id, topic, reason, set_aside_at)
 		values ('billing', '1', 't', '', now() - interval '1 hour'), ('mail', '1', 't', '', now());
 		select inbox_set_aside('billing', '1', 't', null, null, null, 'a retry has failed')`)
+
 	role := harness.Name(t)
 	exec(t, conn, `create role `+role+`;`+grant+role+`; set role `+role)
 	t.Cleanup(func() { db.DropRole(t, role) })

@@ -61,6 +61,7 @@ func TestEqualRowIDsOfDifferentOutboxes(t *testing.T) {
 			conn := database(t).Connect(t)
 			exec(t, conn, table)
 			installInbox(t, conn)
+
 			// The consumer is named like one of its topics.
 			distinct := []string{`'orders', '7', 'orders'`, `'orders', '7', 'payments'`, `'orders', '7', 'shared', null, 'a'`, `'orders', '7', 'shared', null, 'b'`}
 			claims(t, conn, true, distinct...)
@@ -99,15 +100,18 @@ func TestDeadLettersWithEqualRowIDs(t *testing.T) {
 	t.Parallel()
 	conn := database(t).Connect(t)
 	installInbox(t, conn)
+
 	for range 2 {
 		exec(t, conn, `select inbox_set_aside('c', '7', 'orders', 'k', null, null, 'bug');
 			select inbox_set_aside('c', '7', 'payments', 'k', null, '{}', 'bug');
 			select inbox_set_aside('c', '7', 'shared', 'k', null, '{"outbox_source": "a"}', 'bug')`)
 	}
+
 	exec(t, conn, `select inbox_set_aside(consumer, event_id, topic, key, payload, headers, reason) from inbox_dead_letter`)
 	expect(t, conn, `select array_agg(attempts) from inbox_dead_letter`, "{3,3,3}")
 	claims(t, conn, true, `'c', '7', 'shared', 'other', 'b'`)
 	expect(t, conn, deadLetterIDs, "7 7#from:payments 7#from:a")
+
 	claims(t, conn, true, `'c', '7', 'payments', 'k'`)
 	expect(t, conn, deadLetterIDs, "7 7#from:a")
 	// An operator discards a dead letter by its stored id.
@@ -128,6 +132,7 @@ func TestConcurrentInstances(t *testing.T) {
 	fail := func(id string) string {
 		return `select inbox_set_aside('c', '` + id + `', 't', 'k', null, '{}', 'bug')`
 	}
+
 	// race starts second while first is uncommitted, and commits first once second waits for it.
 	race := func(first, second string) {
 		t.Helper()
@@ -190,6 +195,7 @@ func TestPrunePartitionedInbox(t *testing.T) {
 	exec(t, conn, `create table inbox (consumer text, event_id text, processed_at timestamptz, primary key (consumer, event_id)) partition by list (consumer);
 		create table billing partition of inbox for values in ('billing'); create table rest partition of inbox default;
 		insert into inbox values ('mail', 'old', now() - interval '40 days'), ('audit', 'old', now() - interval '40 days')`)
+
 	installInbox(t, conn)
 	claims(t, conn, true, `'billing', '1'`, `'billing', '2'`)
 	expect(t, conn, `inbox_prune_consumer('mail', '30 days')`, "1")
@@ -204,6 +210,7 @@ func TestKeywordsInLiteralsDoNotHideAutocommit(t *testing.T) {
 	conn := database(t).Connect(t)
 	installInbox(t, conn)
 	claims(t, conn, true, `'c', '7', 'orders'`)
+
 	for _, call := range []string{
 		`('c', '1', 'shop.order.update')`, `('c', '1', E'it\'s an update')`, `('c', '1', $$update$$) as "do"`,
 		`('c', '1') /* action=update */ -- insert`, `('c', '7', 'payments')`,
@@ -219,6 +226,7 @@ func installFirstVersion(t *testing.T, conn *pgx.Conn, o Options) {
 	consumer, _ := inboxPlaceholders(inboxTable)
 	pairs := slices.Concat(producer, consumer,
 		[]string{"{{.InboxLettersLiteral}}", `'public.inbox_dead_letter'`, "{{.InboxLettersIndex}}", `'inbox_dead_letter_key'`})
+
 	for _, name := range []string{"append.sql", "inbox.sql"} {
 		if err := apply(t.Context(), conn, o, loadReleased(t, name, o, pairs...)); err != nil {
 			t.Fatal(err)
@@ -245,6 +253,7 @@ func TestFunctionsUpgradeAndRollBack(t *testing.T) {
 		service := executor(t, db, owner)
 		stored := []string{`'c', '7', 'orders'`, `'c', '8'`, `'c', '` + sampleUUID + `', 'orders'`}
 		claims(t, service, true, stored...)
+
 		// The first version could dead-letter an event that was handled, which blocked its key forever.
 		exec(t, service, `select inbox_set_aside('c', '7', 'orders', 'stuck', null, '{}', 'bug');
 			select inbox_set_aside('c', '9', 'orders', 'k', null, '{}', 'bug')`)
@@ -287,11 +296,13 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		role := harness.Name(t) + page[:1]
 		block := regexp.MustCompile("```sql\n([^`]*grant execute[^`]*)```").FindSubmatch(doc)
 		if block == nil {
 			t.Fatalf("%s.md has no grant", page)
 		}
+
 		exec(t, owner, `create role `+role+`;`+regexp.MustCompile(`to (billing|shop)\b`).ReplaceAllString(string(block[1]), "to "+role))
 		t.Cleanup(func() { db.DropRole(t, role) })
 		expect(t, owner, `select string_agg(proname || ' ' || n, ', ' order by proname) from (select proname, count(*) as n from pg_proc

@@ -20,6 +20,7 @@ func defaults(t testing.TB) Options {
 	if err := env.ParseWithOptions(&c, env.Options{Environment: map[string]string{}}); err != nil {
 		t.Fatal(err)
 	}
+
 	table, err := outbox.ParseTable(c.Table)
 	if err != nil {
 		t.Fatal(err)
@@ -33,6 +34,7 @@ func TestReleasedFilesAreUnchanged(t *testing.T) {
 		"append.sql": "6bbef880d115463b96ac4ef6db97c4e03750f9736a87a9748bb6b2af7dca383b",
 		"inbox.sql":  "2b0174bbac9c8aad14d0380c3a83536049d170779bee776bedf2364d6ea39424",
 	}
+
 	maps.Copy(checksums, releasedChecksums)
 	for name, want := range checksums {
 		text, err := os.ReadFile("testdata/released/" + name)
@@ -55,6 +57,7 @@ func TestNamesFollowTheOptionsAndAreQuoted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, want := range []string{
 		`create table "Sales"."odd""name" (`, `"uid" uuid not null`, `"payload" bytea,`,
 		`create index "odd""name_unpublished" on "Sales"."odd""name" ("id")`,
@@ -98,6 +101,7 @@ func TestRoleGrantsPerMode(t *testing.T) {
 			t.Errorf("%s: the SQL lacks %s\n%s", mode, want, sql)
 		}
 	}
+
 	for published, want := range map[string]string{
 		"published_at": `'published_at'])`,
 		"-":            `update ("status", "note")`,
@@ -109,6 +113,7 @@ func TestRoleGrantsPerMode(t *testing.T) {
 			t.Errorf("%s: the SQL lacks %s: %v\n%s", published, want, err, sql)
 		}
 	}
+
 	if _, err := Role(defaults(t), "relay", "burn"); err == nil {
 		t.Error("an unknown mode was accepted")
 	}

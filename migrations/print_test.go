@@ -39,14 +39,17 @@ func TestPrintedSQLHasNoPlaceholders(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	role, err := os.ReadFile("role.sql")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	scripts := map[string]string{"inbox": inbox, "role": string(role)}
 	for name, o := range everything(t) {
 		scripts[name] = mustPrint(t, o)
 	}
+
 	for name, sql := range scripts {
 		for line := range strings.Lines(sql) {
 			if strings.Contains(line, "?") || strings.Contains(line, "${") {
@@ -80,6 +83,7 @@ func TestPrintMissingRelaxesTheHeadersCheck(t *testing.T) {
 	conn := db.Connect(t)
 	writer := db.Connect(t)
 	exec(t, conn, loadReleased(t, plainFile, o).SQL)
+
 	printMissing := func() string {
 		t.Helper()
 		sql, err := PrintMissing(t.Context(), conn, o)
@@ -88,6 +92,7 @@ func TestPrintMissingRelaxesTheHeadersCheck(t *testing.T) {
 		}
 		return sql
 	}
+
 	o.Functions = true
 	if sql := printMissing(); strings.Index(sql, "drop constraint") < strings.LastIndex(sql, "create ") {
 		t.Error("the statement that blocks writers is not the last one")
@@ -121,6 +126,7 @@ func loadReleased(t *testing.T, name string, o Options, more ...string) Migratio
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pairs, err := placeholders(o)
 	if err != nil {
 		t.Fatal(err)
@@ -146,6 +152,7 @@ func TestNumberedMigrationsKeepTheirEffect(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			db := server.Database(t)
 			var current, released string
 			for _, m := range all {
@@ -159,6 +166,7 @@ func TestNumberedMigrationsKeepTheirEffect(t *testing.T) {
 				current = current + m.SQL
 				released = released + exceptions.Replace(original.SQL)
 			}
+
 			db.Exec(t, released)
 			want := db.Catalog(t)
 			db.Exec(t, `drop publication walrelay; drop schema public cascade; create schema public;`+current)
@@ -176,6 +184,7 @@ func TestUniqueRowIDOfDeadLetters(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		letters := all[4]
 		current := all[5]
 		if strings.Contains(current.SQL, "create unique index") != unique || strings.Contains(current.SQL, "if false") {

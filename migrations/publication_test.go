@@ -14,6 +14,7 @@ func TestUpReusesThePublicationOfADroppedSchema(t *testing.T) {
 		up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 		up(t, conn, o, "applied applied applied applied applied applied")
 	}
+
 	exec(t, conn, `alter publication walrelay drop table outbox`)
 	if _, err := Up(t.Context(), conn, o); !strings.Contains(fmt.Sprint(err), "does not include public.outbox") {
 		t.Errorf("after removing the table from the publication: got %v", err)
@@ -24,6 +25,7 @@ func TestUpAddsARecreatedTableToItsPublication(t *testing.T) {
 	conn := database(t).Connect(t)
 	o := defaults(t)
 	mustUp(t, conn, o)
+
 	const swap = `create table fresh (like outbox including all); drop table outbox; alter table fresh rename to outbox`
 	for recreate, want := range map[string]string{
 		`drop table outbox`: "applied-now applied-now applied applied applied applied",

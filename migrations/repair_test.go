@@ -56,6 +56,7 @@ func TestRepair(t *testing.T) {
 				t.Errorf("the tables are\n%s\nwant\n%s", got, want)
 			}
 			expect(t, conn, "select (letter_held_at = '2026-01-02 03:04:05Z')::text from outbox_dead_letter", "true")
+
 			exec(t, conn, "insert into outbox_dead_letter (letter_reason) values ('behind')")
 			expect(t, conn, "select max(letter) from outbox_dead_letter", "42")
 			if steps := mustUp(t, conn, o); slices.ContainsFunc(steps, func(s Step) bool { return s.Changed }) {

@@ -30,6 +30,7 @@ func TestOwnerAppliesRoleThatTheProviderCreated(t *testing.T) {
 		exec(t, admin, `create role `+role+` login replication; alter database `+postgres.Ident(db.Name)+` owner to `+ownerRole)
 		t.Cleanup(func() { db.DropRole(t, role) })
 		defer exec(t, admin, `reassign owned by `+ownerRole+` to current_user`)
+
 		mustUp(t, owner, o)
 		exec(t, owner, roleSQL(t, o, role, "mark"))
 		expect(t, admin, `has_column_privilege('`+role+`', 'outbox', 'published_at', 'update')`, "true")
@@ -48,25 +49,30 @@ func TestRoleReportsPrivilegesInsteadOfRevokingThem(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var revokes []string
 	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		if _, statement, found := strings.Cut(n.Message, "you can run: "); found {
 			revokes = append(revokes, statement)
 		}
 	}
+
 	conn, err := pgx.ConnectConfig(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
+
 	o := defaults(t)
 	role := harness.Name(t)
 	mustUp(t, conn, o)
 	t.Cleanup(func() { db.DropRole(t, role) })
+
 	o.Retention = true
 	exec(t, conn, roleSQL(t, o, role, "mark"))
 	privileges := strings.ReplaceAll(`concat_ws(' ', has_table_privilege(ROLE, 'outbox', 'delete'),
 		has_column_privilege(ROLE, 'outbox', 'published_at', 'update'), has_table_privilege(ROLE, 'outbox_dead_letter', 'insert'))`, "ROLE", literal(role))
+
 	for after, want := range map[string]int{"delete": 0, "mark": 1, "keep": 3} {
 		revokes = nil
 		exec(t, conn, roleSQL(t, defaults(t), role, after))
@@ -75,6 +81,7 @@ func TestRoleReportsPrivilegesInsteadOfRevokingThem(t *testing.T) {
 			t.Errorf("%s: suggested %q, want %d statements", after, revokes, want)
 		}
 	}
+
 	exec(t, conn, roleSQL(t, defaults(t), role, "keep"))
 	exec(t, conn, strings.Join(revokes, ";"))
 	expect(t, conn, privileges, "f f f")
@@ -88,6 +95,7 @@ func TestRoleWithOptionalPublishedAt(t *testing.T) {
 	o.Pending = "status=NEW"
 	o.Published = "status=SENT"
 	t.Cleanup(func() { db.DropRole(t, db.Name) })
+
 	for _, step := range []struct{ after, change, want string }{
 		{"mark", "add status text, drop published_at", "status"},
 		{"mark", "add published_at timestamptz", "status published_at"},
@@ -98,6 +106,7 @@ func TestRoleWithOptionalPublishedAt(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		exec(t, conn, "alter table outbox "+step.change)
 		exec(t, conn, sql)
 		got := db.Text(t, `select string_agg(attname, ' ' order by attnum) from pg_attribute

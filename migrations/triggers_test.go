@@ -31,6 +31,7 @@ func unsafeTriggers(t *testing.T, conn *pgx.Conn, o Options) []UnsafeTrigger {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := UnsafeTriggers(t.Context(), conn, o.Table)
 	if err != nil || restore() != nil {
 		t.Fatal(err)
@@ -51,6 +52,7 @@ func TestTriggersThatRunACallersCode(t *testing.T) {
 		exec(t, owner, counting)
 		exec(t, service, shadowCounter)
 		defer exec(t, service, `discard temp`)
+
 		for _, c := range []struct {
 			name, table, create, call string
 			before18                  bool
@@ -71,6 +73,7 @@ func TestTriggersThatRunACallersCode(t *testing.T) {
 				mustUp(t, owner, o)
 				exec(t, owner, c.create)
 				defer exec(t, owner, `drop trigger counts on `+c.table+`; alter function count_row reset all; update counter set n = 0`)
+
 				found := unsafeTriggers(t, owner, o)
 				applies := c.before18 || server.Major >= 18
 				if len(found) != 1 || found[0].Applies != applies || !strings.HasPrefix(found[0].Problem, "trigger counts on public."+c.table+" ") {
@@ -84,6 +87,7 @@ func TestTriggersThatRunACallersCode(t *testing.T) {
 				if _, err := Up(t.Context(), owner, o); strings.Contains(fmt.Sprint(err), found[0].Fix) != applies || !applies && err != nil {
 					t.Fatalf("Up returned %v", err)
 				}
+
 				exec(t, owner, found[0].Fix)
 				mustUp(t, owner, o)
 				exec(t, service, c.call)
@@ -105,6 +109,7 @@ func TestTriggersThatTheFunctionsDoNotFire(t *testing.T) {
 	if found := unsafeTriggers(t, conn, o); found != nil {
 		t.Errorf("without the functions, found %+v", found)
 	}
+
 	exec(t, conn, `drop trigger counts on outbox;`+deferredOn("update or delete", "outbox")+deferredOn("insert", `"History"`)+
 		`alter table outbox add unique (topic) initially deferred`)
 	o.Functions = true

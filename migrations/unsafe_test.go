@@ -22,6 +22,7 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 		}
 		return string(source)
 	}
+
 	common, _ := placeholders(o)
 	producer, _ := appendPlaceholders(o)
 	consumer, _ := inboxPlaceholders(inboxTable)
@@ -30,6 +31,7 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 		source := include.Replace(filterLines(read(name), map[string]bool{condition: true}))
 		exec(t, conn, strings.NewReplacer(slices.Concat(own, common, producer, consumer)...).Replace(source))
 	}
+
 	install("append", "rows", nil)
 	install("inbox", "rows", []string{"{{.DeadLettersIndex}}", `'inbox_dead_letter_key'`})
 	if o.MessagePrefix != "" {
@@ -79,6 +81,7 @@ func TestUpReplacesUnsafeFunctions(t *testing.T) {
 				outbox_emit(text, anyelement, text, `+arguments+`, inbox_claim(text, text, text, text) to `+role+` with grant option;
 			grant execute on function outbox_append_many(text) to public;
 			alter default privileges grant execute on functions to `+strangerRole)
+
 		exec(t, service, ownCast)
 		defer exec(t, service, `discard temp`) // the cast would prevent dropping the role
 		const call = `('Order', row(1)::pg_temp.id, 'Created', '{}')`
@@ -90,12 +93,14 @@ func TestUpReplacesUnsafeFunctions(t *testing.T) {
 		up(t, owner, defaults(t), "applied applied applied applied applied applied applied-now applied-now applied-now")
 		up(t, owner, defaults(t), "applied applied applied applied applied applied applied applied")
 		expectUnsafe(t, owner, o, "")
+
 		text(t, service, `outbox_append`+call)
 		expect(t, owner, lastAggregateID, role)
 		text(t, service, `outbox_emit`+call)
 		if got := emitted(t, owner, o); len(got) != 1 || string(got[0]["aggregate_id"]) != `"`+role+`"` {
 			t.Errorf("emitted %s, want one message with aggregate id %s", got, role)
 		}
+
 		claims(t, service, true, `'c', '1'`)
 		expect(t, service, `has_function_privilege('outbox_append(text, text, text, `+arguments+`', 'execute with grant option')`, "true")
 		refuses(t, service, `select outbox_append('Order', '1', 'Created', '{}'::jsonb)`, "42501", "permission denied")
@@ -113,6 +118,7 @@ func TestUpReplacesTheFirstAppend(t *testing.T) {
 	installFirstVersion(t, owner, o)
 	service := executor(t, db, owner)
 	expectUnsafe(t, owner, o, "outbox_append outbox_append_many")
+
 	up(t, owner, o, "applied applied applied applied applied applied applied-now applied")
 	exec(t, service, ownCast+`; select outbox_append('Order', row(1)::pg_temp.id, 'Created', '{}')`)
 	expect(t, owner, lastAggregateID, text(t, service, `current_user`))
@@ -127,6 +133,7 @@ func TestReplacementWritesTheSameRows(t *testing.T) {
 	exec(t, conn, `alter table outbox add status text; create schema app; create table app.history (n int);
 		create function app.note() returns trigger language plpgsql as 'begin insert into history values (1); return null; end';
 		create trigger note after insert on outbox for each row execute function app.note(); set search_path = app, public`)
+
 	o.Pending = "status=NEW"
 	o.Published = "status=SENT"
 	installRelease(t, conn, o)
@@ -135,6 +142,7 @@ func TestReplacementWritesTheSameRows(t *testing.T) {
 		t.Fatalf("without OUTBOX_PENDING: %v", err)
 	}
 	expectUnsafe(t, conn, o, "outbox_append outbox_append_many inbox_claim")
+
 	mustUp(t, conn, o)
 	text(t, conn, `outbox_append('Order', 1, 'Created', '{}')`)
 	expect(t, conn, `select status from outbox, app.history`, "NEW")
@@ -152,6 +160,7 @@ func TestUpNamesUnsafeOverloadsThatItCannotReplace(t *testing.T) {
 	if !found {
 		t.Fatalf("after a change of the id's type: %v", err)
 	}
+
 	exec(t, conn, drop)
 	mustUp(t, conn, o)
 	expectUnsafe(t, conn, o, "")

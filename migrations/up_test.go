@@ -117,6 +117,7 @@ func TestNotify(t *testing.T) {
 	if err != nil || n.Payload != "" {
 		t.Fatalf("notified of %v, %v", n, err)
 	}
+
 	exec(t, conn, `select pg_notify('walrelay_' || 'outbox'::regclass::oid, 'the end')`)
 	if n, err = listener.WaitForNotification(t.Context()); err != nil || n.Payload != "the end" {
 		t.Errorf("notified again: %v, %v", n, err)
@@ -152,6 +153,7 @@ func TestPartitioned(t *testing.T) {
 			if err != nil || states(steps) != "applied applied applied applied applied applied applied" || !strings.Contains(steps[0].Makes, "partitioned by day") {
 				t.Errorf("status: %+v, %v", steps, err)
 			}
+
 			for _, step := range steps {
 				if len(step.Notes) > 0 {
 					t.Errorf("notes: %q", step.Notes)
@@ -171,6 +173,7 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	now := time.Now()
 	var partition outbox.Table
 	var bound string
@@ -186,10 +189,12 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	first := table.NewDay(o.Table, o.Columns, now.AddDate(0, 0, -1))
 	if len(days) != table.DaysAhead+2 || days[0] != first && days[0].Start.After(first.Start) {
 		t.Fatalf("%d days, the first is %+v", len(days), days[0])
 	}
+
 	// A new partition must inherit the columns and constraints that the user has added.
 	exec(t, conn, `alter table `+o.Table.SQL()+` add column size int generated always as (octet_length(payload)) stored, add check (aggregate_type <> '')`)
 	exec(t, conn, table.NewDay(o.Table, o.Columns, days[0].Start.AddDate(0, 0, -1)).SQL())
@@ -210,6 +215,7 @@ func TestPartitionedAppliesOnlyToNewTables(t *testing.T) {
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), "omit --partitioned") {
 		t.Errorf("got %v", err)
 	}
+
 	exec(t, conn, `drop table outbox; drop publication walrelay`)
 	up(t, conn, o, "applied-now applied-now applied applied applied applied")
 	exec(t, conn, `drop table outbox; drop publication walrelay`)
@@ -247,10 +253,12 @@ func TestPartitionsHaveTheStorageOfTheTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	set := regexp.MustCompile(`(?m)^  [a-z.]*vacuum[a-z_]* = `).FindAllString(string(text), -1)
 	if want := strings.Count(table.DayStorage, "="); len(set) != want {
 		t.Errorf("the plain file sets %d parameters, want %d", len(set), want)
 	}
+
 	for setting := range strings.SplitSeq(table.DayStorage, ", ") {
 		if !strings.Contains(string(text), setting) {
 			t.Errorf("the plain file lacks %s", setting)
@@ -271,6 +279,7 @@ func TestEveryPayloadTypeAndOddNames(t *testing.T) {
 		if payload == "jsonb" {
 			want = "applied-now applied-now applied-now applied-now applied-now applied-now"
 		}
+
 		up(t, conn, o, want)
 		o.Payload = "jsonb"
 		if _, err := Up(t.Context(), conn, o); (err == nil) != (payload == "jsonb") {
@@ -287,11 +296,13 @@ func TestExistingTableIsDescribedNotAltered(t *testing.T) {
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), "OUTBOX_COLUMN_EVENT_ID") {
 		t.Fatalf("a table without the event id was accepted: %v", err)
 	}
+
 	o.Columns.EventID = "uid"
 	steps := up(t, conn, o, "found applied-now applied-now applied-now applied-now applied-now")
 	if notes := strings.Join(steps[0].Notes, "\n"); !strings.Contains(notes, "left unchanged") || !strings.Contains(notes, `no column "headers"`) {
 		t.Errorf("notes: %s", notes)
 	}
+
 	up(t, conn, o, "found applied applied applied applied applied")
 	exec(t, conn, `alter table outbox alter event_type type numeric using 1`)
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), `"event_type"`) {
@@ -319,6 +330,7 @@ func TestFailedMigrationRollsBack(t *testing.T) {
 	if err := createHistory(t.Context(), conn, defaults(t)); err != nil {
 		t.Fatal(err)
 	}
+
 	all[0].SQL += "perform 1/0;"
 	var pg *pgconn.PgError
 	if err := apply(t.Context(), conn, o, all[0]); !errors.As(err, &pg) || pg.Code != "22012" {
@@ -333,6 +345,7 @@ func TestConcurrentUpAppliesOnce(t *testing.T) {
 	for range 4 {
 		conns = append(conns, db.Connect(t))
 	}
+
 	changed := make([]int, len(conns))
 	var wg sync.WaitGroup
 	for i, conn := range conns {
@@ -348,6 +361,7 @@ func TestConcurrentUpAppliesOnce(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	sum := 0
 	for _, n := range changed {
@@ -365,6 +379,7 @@ func TestLockErrorReportsHolder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	other := db.Connect(t)
 	_, err = lock(t.Context(), other, "public", 0)
 	if want := fmt.Sprintf("pid %d (", holder.PgConn().PID()); err == nil || !strings.Contains(err.Error(), want) {
@@ -395,6 +410,7 @@ func TestRoleHasLeastPrivilege(t *testing.T) {
 			t.Error(err)
 		}
 	})
+
 	for i, mode := range []string{"mark in polling", "mark with retention", "delete", "keep", "mark"} {
 		after, how, _ := strings.Cut(mode, " ")
 		polling := how == "in polling"
@@ -404,6 +420,7 @@ func TestRoleHasLeastPrivilege(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		exec(t, owner, sql)
 		exec(t, owner, sql) // the script is idempotent
 		relay := connectAs(t, owner, role)
@@ -432,6 +449,7 @@ func TestRoleHasLeastPrivilege(t *testing.T) {
 				t.Errorf("%s: %s: allowed %v, got %v", mode, statement, allowed, err)
 			}
 		}
+
 		if err := relay.Close(t.Context()); err != nil {
 			t.Error(err)
 		}

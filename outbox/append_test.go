@@ -66,6 +66,7 @@ func TestInsertPayload(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct{ payload, want any }{
 		{nil, nil},
 		{json.RawMessage(nil), nil},
@@ -90,6 +91,7 @@ func TestAppendRejectsInvalidDrafts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	good := Draft{AggregateType: "a", AggregateID: "1", EventType: "e"}
 	noType := good
 	noID := good
@@ -108,6 +110,7 @@ func TestAppendRejectsInvalidDrafts(t *testing.T) {
 			t.Errorf("%+v: no error", d)
 		}
 	}
+
 	var unsupported *json.UnsupportedValueError
 	if _, err := a.Append(t.Context(), nil, noJSON); !errors.As(err, &unsupported) {
 		t.Errorf("error %v does not wrap its cause", err)

@@ -47,6 +47,7 @@ func BenchmarkAppendAll1000(b *testing.B) {
 	for i := range drafts {
 		drafts[i] = outbox.Draft{AggregateType: "Order", AggregateID: "42", EventType: "OrderCreated", Payload: order{i, "9.90", []int{1, 2, 3}}}
 	}
+
 	harness.Compare(b, func() error {
 		_, err := conn.CopyFrom(b.Context(), pgx.Identifier{"public", "outbox"}, []string{"event_id", "aggregate_type", "aggregate_id", "event_type", "payload"},
 			pgx.CopyFromSlice(len(drafts), func(i int) ([]any, error) {

@@ -47,6 +47,7 @@ func TestPayloadsAreStoredUnchanged(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer pool.Close()
+
 			events := appender(t)
 			for _, c := range []struct {
 				events  *outbox.Appender
@@ -64,22 +65,27 @@ func TestPayloadsAreStoredUnchanged(t *testing.T) {
 				if err != nil {
 					t.Fatalf("Append of %T: %v", c.payload, err)
 				}
+
 				all, err := c.events.AppendAll(t.Context(), conn, []outbox.Draft{draft})
 				if err != nil {
 					t.Fatalf("AppendAll of %T: %v", c.payload, err)
 				}
+
 				oneSQL, err := c.events.AppendSQL(t.Context(), pool, draft)
 				if err != nil {
 					t.Fatalf("AppendSQL of %T: %v", c.payload, err)
 				}
+
 				allSQL, err := c.events.AppendAllSQL(t.Context(), pool, []outbox.Draft{draft})
 				if err != nil {
 					t.Fatalf("AppendAllSQL of %T: %v", c.payload, err)
 				}
+
 				want := c.want
 				if column == "jsonb" {
 					want = db.Text(t, `SELECT ('`+strings.ReplaceAll(want, `'`, `''`)+`')::jsonb::text`)
 				}
+
 				for _, id := range []outbox.EventID{one, all[0], oneSQL, allSQL[0]} {
 					if got := db.Text(t, `SELECT `+read+` FROM outbox WHERE event_id = '`+id.String()+`'`); got != want {
 						t.Errorf("%T is written as %s, want %s", c.payload, got, want)
@@ -99,6 +105,7 @@ func TestAppendAll(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer pool.Close()
+
 	db.Exec(t, table)
 	events := appender(t)
 	var drafts []outbox.Draft
@@ -111,6 +118,7 @@ func TestAppendAll(t *testing.T) {
 		}
 		drafts = append(drafts, d)
 	}
+
 	for name, write := range map[string]func(drafts []outbox.Draft) ([]outbox.EventID, error){
 		"AppendAll": func(drafts []outbox.Draft) (ids []outbox.EventID, err error) {
 			err = pgx.BeginFunc(t.Context(), conn, func(tx pgx.Tx) error { ids, err = events.AppendAll(t.Context(), tx, drafts); return err })
@@ -122,6 +130,7 @@ func TestAppendAll(t *testing.T) {
 				return nil, err
 			}
 			defer tx.Rollback()
+
 			ids, err := events.AppendAllSQL(t.Context(), tx, drafts)
 			if err != nil {
 				return nil, err
@@ -135,10 +144,12 @@ func TestAppendAll(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var text []string
 			for _, id := range ids {
 				text = append(text, id.String())
 			}
+
 			written := strings.Split(db.Text(t, `SELECT string_agg(event_id::text, ' ' ORDER BY (payload->>'n')::int) FROM outbox`), " ")
 			if !slices.Equal(text, written) {
 				t.Errorf("%d ids, %d rows: they are not the same", len(text), len(written))
@@ -158,6 +169,7 @@ func TestAppendAll(t *testing.T) {
 			if _, err := write(bad); err == nil || !strings.Contains(err.Error(), "invalid input syntax for type json") {
 				t.Errorf("a payload that is not JSON: %v", err)
 			}
+
 			bad[1200].AggregateID = ""
 			if _, err := write(bad); err == nil || !strings.Contains(err.Error(), "append event 1201 of 1500") {
 				t.Errorf("an event without an aggregate: %v", err)
@@ -182,10 +194,12 @@ func TestTraced(t *testing.T) {
 	if _, err := events.Append(ctx, db.Connect(t), draft); err != nil {
 		t.Fatal(err)
 	}
+
 	const want = `{"tenant": "7", "traceparent": "00-00000000000000000000000000000001-0000000000000002-01"}`
 	if got := db.Text(t, `SELECT headers::text FROM outbox`); got != want || len(draft.Headers) != 1 {
 		t.Errorf("headers %s, want %s; the draft has %v", got, want, draft.Headers)
 	}
+
 	// Without a span there is nothing to add.
 	if _, err := events.AppendAll(t.Context(), db.Connect(t), []outbox.Draft{{AggregateType: "a", AggregateID: "1", EventType: "e"}}); err != nil {
 		t.Fatal(err)
@@ -204,10 +218,12 @@ func TestAppendedRowsArePending(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer pool.Close()
+
 	events, err := outbox.NewAppender(outbox.Config{Pending: "status=NEW,status=RETRY,sent=false,step=1,note,aggregate_type=a"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d := outbox.Draft{AggregateType: "a", AggregateID: "1", EventType: "e", Topic: "t"}
 	var errs [4]error
 	_, errs[0] = events.Append(t.Context(), conn, d)

@@ -35,11 +35,13 @@ func testEmit(t *testing.T, column string) {
 	if _, err := migrations.Up(t.Context(), conn, o); err != nil {
 		t.Fatal(err)
 	}
+
 	pool, err := sql.Open("pgx", f.DB.URL()+"&default_query_exec_mode=simple_protocol")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer pool.Close()
+
 	span := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1}, SpanID: trace.SpanID{2}})
 	ctx := trace.ContextWithSpanContext(t.Context(), span)
 	events := outbox.Traced(appender(t), propagation.TextMapPropagator(propagation.TraceContext{})).
@@ -63,6 +65,7 @@ func testEmit(t *testing.T, column string) {
 			draft.PartitionKey = "key"
 			draft.Topic = f.Service + ".order.placed"
 		}
+
 		draft.ID, err = events.Emit(ctx, conn, draft)
 		if err != nil {
 			t.Fatalf("Emit of %#v: %v", payload, err)
@@ -74,6 +77,7 @@ func testEmit(t *testing.T, column string) {
 			t.Fatal(err)
 		}
 	}
+
 	f.More(t, 3*len(payloads))
 	for three := range slices.Chunk(f.Consumer(t).Records(), 3) {
 		want := describe(three[2])

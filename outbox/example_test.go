@@ -16,11 +16,13 @@ func ExampleAppender_Append() {
 	if err != nil {
 		panic(err)
 	}
+
 	placeOrder := func(ctx context.Context, db *pgx.Conn, orderID string, total int) error {
 		return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, "INSERT INTO orders (id, total) VALUES ($1, $2)", orderID, total); err != nil {
 				return err
 			}
+
 			_, err := events.Append(ctx, tx, outbox.Draft{
 				AggregateType: "Order",
 				AggregateID:   orderID,
@@ -40,6 +42,7 @@ func ExampleAppender_AppendSQL() {
 	if err != nil {
 		panic(err)
 	}
+
 	forgetUser := func(ctx context.Context, db *sql.DB, userID string) error {
 		tx, err := db.BeginTx(ctx, nil)
 		if err != nil {
@@ -64,6 +67,7 @@ func ExampleAppender_AppendAll() {
 	if err != nil {
 		panic(err)
 	}
+
 	events = outbox.Traced(events, propagation.TextMapPropagator(propagation.TraceContext{}))
 	closeOrders := func(ctx context.Context, tx pgx.Tx, orderIDs []string) error {
 		var drafts []outbox.Draft
@@ -83,6 +87,7 @@ func ExampleAppender_Emit() {
 	if err != nil {
 		panic(err)
 	}
+
 	shipOrder := func(ctx context.Context, db *pgx.Conn, orderID string) error {
 		return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, "UPDATE orders SET shipped = true WHERE id = $1", orderID); err != nil {

@@ -24,6 +24,7 @@ func TestPartitionKeysAreStoredUnchanged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for typ, keys := range map[string][]string{
 		"bytea": binary, "bytes": binary, "text": text, "varchar(8)": text, "mood": {"ok", `a\b`},
 		"integer": {"42"}, "uuid": {"a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"},
@@ -33,22 +34,26 @@ func TestPartitionKeysAreStoredUnchanged(t *testing.T) {
 		if strings.HasPrefix(typ, "byte") {
 			stored = `"` + column + `"`
 		}
+
 		var drafts []outbox.Draft
 		var want []string
 		for _, key := range keys {
 			drafts = append(drafts, outbox.Draft{AggregateType: "a", AggregateID: "1", EventType: "e", PartitionKey: key, Topic: "t"})
 			want = append(want, hex.EncodeToString([]byte(key)))
 		}
+
 		for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeCacheStatement, pgx.QueryExecModeSimpleProtocol} {
 			config, err := pgx.ParseConfig(db.URL())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			config.DefaultQueryExecMode = mode
 			conn, err := pgx.ConnectConfig(t.Context(), config)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			pool := sql.OpenDB(stdlib.GetConnector(*config))
 			check := func(method string, err error) {
 				var got string
@@ -60,6 +65,7 @@ func TestPartitionKeysAreStoredUnchanged(t *testing.T) {
 					t.Errorf("%s, %s, %s: stored %s, want %s; error %v", typ, mode, method, got, want, err)
 				}
 			}
+
 			each := func(write func(outbox.Draft) (outbox.EventID, error)) (last error) {
 				for _, d := range drafts {
 					if _, err := write(d); err != nil {
@@ -70,6 +76,7 @@ func TestPartitionKeysAreStoredUnchanged(t *testing.T) {
 			}
 			check("Append", each(func(d outbox.Draft) (outbox.EventID, error) { return events.Append(t.Context(), conn, d) }))
 			check("AppendSQL", each(func(d outbox.Draft) (outbox.EventID, error) { return events.AppendSQL(t.Context(), pool, d) }))
+
 			_, err = events.AppendAll(t.Context(), conn, drafts)
 			check("AppendAll", err)
 			_, err = events.AppendAllSQL(t.Context(), pool, drafts)

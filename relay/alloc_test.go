@@ -26,6 +26,7 @@ func TestAllocationsPerEvent(t *testing.T) {
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no recordings: %v", err)
 	}
+
 	for _, path := range paths {
 		name := filepath.Base(filepath.Dir(path)) + "/" + filepath.Base(path)
 		p := newPath(t, path)
@@ -34,6 +35,7 @@ func TestAllocationsPerEvent(t *testing.T) {
 			t.Errorf("%s: no events", name)
 			continue
 		}
+
 		perEvent := testing.AllocsPerRun(200, func() { p.pass(t) }) / float64(events)
 		if perEvent > allocationLimit {
 			t.Errorf("%s: %.2f allocations per event, want at most %d", name, perEvent, allocationLimit)
@@ -71,6 +73,7 @@ func newPath(tb testing.TB, recording string) *eventPath {
 			tb.Fatal(err)
 		}
 	}
+
 	r, err := router.New(routes, "shop")
 	if err != nil {
 		tb.Fatal(err)
@@ -93,14 +96,17 @@ func recorded(tb testing.TB, path string) [][]byte {
 		tb.Fatal(err)
 	}
 	defer file.Close()
+
 	zip, err := gzip.NewReader(file)
 	if err != nil {
 		tb.Fatal(err)
 	}
+
 	stream, err := io.ReadAll(zip)
 	if err != nil {
 		tb.Fatalf("%s: %v", path, err)
 	}
+
 	var messages [][]byte
 	for len(stream) >= 4 {
 		n := int(binary.BigEndian.Uint32(stream))
@@ -120,6 +126,7 @@ func (p *eventPath) pass(tb testing.TB) (events int) {
 		if err != nil {
 			tb.Fatal(err)
 		}
+
 		switch kind {
 		case decoder.KindBegin:
 			p.end++
@@ -152,6 +159,7 @@ func (p *eventPath) insert() (published bool, err error) {
 		p.tracker.Skip(1)
 		return false, nil
 	}
+
 	ev.Position = outbox.Position{Timeline: 1, LSN: p.end, Ordinal: p.tracker.Ordinal()}
 	token := p.tracker.Add(checkpoint.Row{RowID: ev.RowID, EventID: ev.ID}, ev.Size)
 	if ev.AggregateType == nil || len(ev.AggregateType) > 0 { // an empty type cannot be routed

@@ -15,6 +15,7 @@ func TestValidateReportsEveryProblem(t *testing.T) {
 	if errs := good.Validate(); len(errs) > 0 {
 		t.Errorf("valid configuration: %v", errs)
 	}
+
 	bad := Config{Mode: "fast", Delivery: "at-most-once", AfterPublish: "drop", OnPoison: "skip", PoisonScope: "table",
 		ExistingRows: "some", SweepInterval: 1, MemoryLimit: 1, ShutdownTimeout: time.Hour}
 	if errs := bad.Validate(); len(errs) != 9 {

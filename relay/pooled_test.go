@@ -49,15 +49,18 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	network := memnet.New()
 	server := pgfake.New(pgfake.Config{TableOID: tableOID, StoresSettings: true})
 	server.Change(func(c *pgfake.Catalog) { c.StateTable, c.DeadLetterTable = true, true })
+
 	answer := func(tag, command string, row []any, columns ...pgfake.Column) {
 		server.Handle(pgfake.Statement{Match: pgfake.Tagged(tag), Columns: columns, Run: func(c *pgfake.Call) ([][]any, error) {
 			c.Tag = command
 			return [][]any{row}, nil
 		}})
 	}
+
 	text := pgfake.Column{OID: pgtype.TextOID}
 	answer("name", "", []any{uint32(tableOID)}, pgfake.Column{OID: pgtype.OIDOID})
 	answer("swapped", "", []any{""}, text)
@@ -80,6 +83,7 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 		o.Relay.Mode = Polling
 		o.Log = slog.New(slog.DiscardHandler)
 		o.Registry = prometheus.NewRegistry()
+
 		// Discovery assigns these.
 		o.Replication.Slot = "tenant"
 		o.Replication.Publication = "tenant"
@@ -87,11 +91,13 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 			conn, err := dial(ctx, kind, to)
 			return &startRecorder{Conn: conn, finished: finished}, err
 		}
+
 		db, err := postgres.ParseDatabase(o.Database, dial)
 		must(err)
 		queries := postgres.NewPool(db, 2)
 		assigned := make(chan struct{})
 		defer queries.CloseIdle()
+
 		close(assigned)
 		o.Member = Member{Queries: queries, Retention: queries, Workers: 1, Assigned: assigned, TableOID: tableOID, TableRemoved: func() bool { return false }}
 		workers, err := NewPool(o)
@@ -105,6 +111,7 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 		var running sync.WaitGroup
 		defer running.Wait()
 		defer stop()
+
 		running.Go(func() { _ = workers.Run(poolCtx) })
 		running.Go(func() { _ = r.Run(ctx); stopPool() })
 		select {
@@ -116,6 +123,7 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 		t.Fatalf("the table has not started; statements that pgfake lacks: %q", server.Unhandled())
 		return nil
 	}
+
 	start() // the first start also creates the state
 	if trips := start(); len(trips) > limit {
 		t.Errorf("a start takes %d round trips, want at most %d:\n%s", len(trips), limit, strings.Join(trips, "\n"))

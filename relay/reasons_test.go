@@ -19,14 +19,17 @@ func TestHelpListsEveryRestartReason(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	labels := []string{reason(errors.New("EOF")), reason(new(decoder.MalformedError)), reason(new(delivery.PoisonError)), reason(errYielded)}
 	constants := regexp.MustCompile(`(?m)^\tReason\w+ += "(\w+)"`).FindAllStringSubmatch(string(source), -1)
 	if len(constants) != len(delivery.RestartReasons()) {
 		t.Errorf("restart.go declares %d reasons, but RestartReasons returns %d", len(constants), len(delivery.RestartReasons()))
 	}
+
 	for _, c := range constants {
 		labels = append(labels, c[1])
 	}
+
 	help := newMetrics(prometheus.NewRegistry()).sessions.WithLabelValues("any").Desc().String()
 	words := strings.FieldsFunc(help, func(r rune) bool { return strings.ContainsRune(" ,.", r) })
 	for _, label := range labels {

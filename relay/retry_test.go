@@ -45,6 +45,7 @@ func TestRepeatedErrorAtOnePositionIsStuck(t *testing.T) {
 				got = stuck
 			}
 		}
+
 		var mode *postgres.ModeError
 		if errors.As(got, &mode) != c.want {
 			t.Errorf("%s: %v", c.name, got)
@@ -70,6 +71,7 @@ func TestBackoffGrowsAndIsCancellable(t *testing.T) {
 		if last < backoffMax/2 {
 			t.Errorf("the last wait took %v, want %v or more", last, backoffMax/2)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if b.wait(ctx) {

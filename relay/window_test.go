@@ -30,6 +30,7 @@ func TestSmallMemoryLimitShrinksOtherBuffers(t *testing.T) {
 	if held := o.heldBytes(); held != 4<<20 {
 		t.Errorf("by default: %d bytes for transactions in progress", held)
 	}
+
 	o.Relay.MemoryLimit = MinMemoryLimit
 	if batch, rows := o.batchBytes(), o.unsettledRows(); batch != 512<<10 || rows != 11_915 {
 		t.Errorf("at the minimum: batches of %v and %d unsettled rows", batch, rows)

@@ -15,6 +15,7 @@ func TestListedIDIsSkippedOnlyOncePerTransaction(t *testing.T) {
 	if !m.isPublished(row, xid, outbox.Position{LSN: 100}) {
 		t.Error("the listed event is published again")
 	}
+
 	m.pass(row, xid)
 	if m.isPublished(row, xid, outbox.Position{LSN: 100, Ordinal: 1}) {
 		t.Error("the second event with that id is skipped")

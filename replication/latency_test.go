@@ -44,11 +44,13 @@ func TestLatencyWeighsAStallByItsEvents(t *testing.T) {
 	for range 30 {
 		x.publish(1, time.Now())
 	}
+
 	x.publish(700, time.Now().Add(-10*time.Hour))
 	var m dto.Metric
 	if err := x.source.Latency().Write(&m); err != nil {
 		t.Fatal(err)
 	}
+
 	h := m.GetHistogram()
 	prompt := h.GetBucket()[len(h.GetBucket())-1].GetCumulativeCount()
 	if hours := math.Round(h.GetSampleSum() / 36_000); h.GetSampleCount() != 730 || prompt != 30 || hours != 700 {

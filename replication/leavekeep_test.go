@@ -11,6 +11,7 @@ func TestMarkingAwaitsASuccessfulCheck(t *testing.T) {
 		x := new(settling)
 		result := make(chan error, 1)
 		go func() { result <- x.awaitServerCheck(t.Context()) }()
+
 		for _, trusted := range []bool{false, true} {
 			synctest.Wait()
 			request := x.checkRequest.Swap(nil)
@@ -19,6 +20,7 @@ func TestMarkingAwaitsASuccessfulCheck(t *testing.T) {
 			}
 			*request <- trusted
 		}
+
 		if err := <-result; err != nil {
 			t.Error(err)
 		}

@@ -22,6 +22,7 @@ func TestPlanResume(t *testing.T) {
 	stored := func(process state.Process, settled, published lsn) *state.Progress {
 		return &state.Progress{Process: process, Settled: at(settled), Published: at(published)}
 	}
+
 	// Both the previous session and the checkpoint record list the published rows a and b from LSN
 	// 200 on, and list a twice.
 	previous := func(started time.Time, published lsn) *previousSession {
@@ -30,11 +31,13 @@ func TestPlanResume(t *testing.T) {
 				return later(from, at(200)), []checkpoint.Pending{a, b, a}
 			}}
 	}
+
 	superseded := previous(running, 400)
 	superseded.superseded = true
 	replaying := previous(earlier, 400)
 	replaying.resumed = at(250)
 	type change = func(*checkpoint.Saved)
+
 	record := func(changes ...change) *checkpoint.Saved {
 		r := &checkpoint.Saved{Timeline: 1, Source: 5, Position: checkpoint.Point{End: 200}, Witness: a.Row, Ahead: []checkpoint.Pending{a, b, a}}
 		for _, change := range changes {
@@ -98,6 +101,7 @@ func TestPlanResume(t *testing.T) {
 			if c.skips {
 				skip = []checkpoint.Pending{a, b}
 			}
+
 			got := planResume(c.in)
 			if got.settled != at(c.settled) || got.published != at(c.published) || !slices.Equal(got.skip, skip) {
 				t.Errorf("settled %d, published %d, skip %v; want %d, %d, %v", got.settled.LSN, got.published.LSN, got.skip, c.settled, c.published, skip)

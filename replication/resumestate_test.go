@@ -15,6 +15,7 @@ func TestSkipListShrinksAsTheStreamAdvances(t *testing.T) {
 	for id := range int64(4) {
 		rows = append(rows, checkpoint.Pending{Row: checkpoint.Row{RowID: id + 1}})
 	}
+
 	var resume resumeState
 	resume.load(resumeInput{}, resumePlan{skip: rows})
 	for i, p := range rows {

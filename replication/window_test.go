@@ -23,6 +23,7 @@ func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
 	buffer := checkpoint.NewDeadLetterBuffer(true)
 	buffer.Begin(checkpoint.DeadLetterColumns{}, checkpoint.BlockedKeys{}, nil)
 	buffer.SetRowEncoder(func() []byte { return make([]byte, windowBytes) })
+
 	x := &session{
 		scope: &scope{shared: &delivery.Shared{Publisher: idlePublisher{},
 			DeadLetters: delivery.NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), buffer, nil)}},
@@ -32,6 +33,7 @@ func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
 	if !x.hasRoom() {
 		t.Error("hasRoom = false with an empty window")
 	}
+
 	buffer.Add(checkpoint.Row{RowID: 1}, nil, outbox.Position{LSN: 1}, checkpoint.DeadLetter{Reason: checkpoint.Paused})
 	if x.hasRoom() {
 		t.Errorf("hasRoom = true with %d bytes of buffered dead letters", buffer.Bytes())

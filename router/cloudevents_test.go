@@ -49,6 +49,7 @@ func (m message) ReadBinary(_ context.Context, w binding.BinaryWriter) error {
 	if m.ReadEncoding() != binding.EncodingBinary {
 		return binding.ErrNotBinary
 	}
+
 	version := attributesInHeaders.Version(m.header("ce_specversion"))
 	for _, h := range m.rec.Headers {
 		name, isAttribute := strings.CutPrefix(h.Key, "ce_")
@@ -66,6 +67,7 @@ func (m message) ReadBinary(_ context.Context, w binding.BinaryWriter) error {
 			return err
 		}
 	}
+
 	if m.rec.Value == nil {
 		return nil
 	}
@@ -127,6 +129,7 @@ func TestCloudEvents(t *testing.T) {
 				if string(rec.Key) != "tenant-7" || (rec.Value == nil) != (c.payload == nil) {
 					t.Errorf("key %q, value %q", rec.Key, rec.Value)
 				}
+
 				e := read(t, &rec)
 				for what, got := range map[string][2]string{
 					"id":       {e.ID(), "01937abc-0000-7000-8000-00000000002a"},
@@ -167,6 +170,7 @@ func TestCloudEventsNeedAType(t *testing.T) {
 		if c.headers != "" {
 			ev.Headers = []byte(c.headers)
 		}
+
 		var rec Record
 		err := r.Route(&ev, &rec)
 		if (err != nil) != (c.reason != "") || err != nil && !strings.Contains(err.Error(), c.reason) {

@@ -25,6 +25,7 @@ func TestTopicFromColumns(t *testing.T) {
 	if got, want := r.Columns(), []string{"kind", "headers.region"}; !slices.Equal(got, want) {
 		t.Fatalf("columns %q, want %q", got, want)
 	}
+
 	for _, c := range []struct {
 		columns      []outbox.Value
 		want, reason string
@@ -95,6 +96,7 @@ func TestMapWithoutAggregateType(t *testing.T) {
 	cfg := defaults()
 	cfg.Topic = "other"
 	cfg.TopicMap = "OrderPlaced=placed,order.paid=paid,User=users"
+
 	r := newRouter(t, cfg)
 	for _, c := range []struct{ aggregate, event, want any }{
 		{nil, "OrderPlaced", "placed"},

@@ -72,6 +72,7 @@ func TestValidate(t *testing.T) {
 			if len(errs) != len(c.want) {
 				t.Fatalf("%d errors, want %d: %v", len(errs), len(c.want), errors.Join(errs...))
 			}
+
 			for i, err := range errs {
 				if !strings.Contains(err.Error(), c.want[i]) {
 					t.Errorf("error %q does not contain %q", err, c.want[i])

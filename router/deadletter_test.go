@@ -12,6 +12,7 @@ func TestDeadLetterRecord(t *testing.T) {
 	const fixed = `event_id="00000000-0000-0000-0000-000000000000" event_type="created" aggregate_type="Order" aggregate_id="42" `
 	const noted = `position="00000001/0000000000000002/00000003" dead_letter_reason="poison" dead_letter_topic="order ` +
 		`events" dead_letter_code="unroutable" dead_letter_error="no legal name"`
+
 	for _, c := range []struct {
 		name, headers string
 		letter        Letter
@@ -31,6 +32,7 @@ func TestDeadLetterRecord(t *testing.T) {
 			Payload:       []byte(`{"a":  1.0}`),
 			Headers:       []byte(c.headers),
 		}
+
 		var rec Record
 		rec.SetAside("dead", &ev, c.letter, c.value)
 		var got []string

@@ -50,6 +50,7 @@ func TestConnectValues(t *testing.T) {
 		if got := string(v.appendJSON(nil)); got != c.json {
 			t.Errorf("%v of type %d is %s in JSON, want %s", c.text, c.oid, got, c.json)
 		}
+
 		want := c.json
 		if c.header != "" {
 			want = c.header
@@ -93,6 +94,7 @@ func TestExpansion(t *testing.T) {
 			if nulls == "nulls" && c.nulls != "" {
 				want = c.nulls
 			}
+
 			r := newRouter(t, Config{Format: formatDebezium, ValueConverter: "json", ExpandJSON: nulls})
 			ev := event()
 			ev.Payload = []byte(c.payload)
@@ -110,17 +112,20 @@ func TestExpansionIsBounded(t *testing.T) {
 	r := newRouter(t, Config{Format: formatDebezium, ValueConverter: "json", ExpandJSON: "true"})
 	var b strings.Builder
 	b.WriteString(`{"a":[`)
+
 	for i := range 20_000 {
 		if i > 0 {
 			b.WriteByte(',')
 		}
 		b.WriteString(`{"` + strings.Repeat("k", i%50) + string(rune('A'+i%26)) + strings.Repeat("x", i%31) + `":1}`)
 	}
+
 	b.WriteString("]}")
 	var wide strings.Builder
 	for i := range 1000 {
 		fmt.Fprintf(&wide, `"k%d":1,`, i)
 	}
+
 	for _, payload := range []string{b.String(), `{"a":[{` + wide.String() + `"z":1}` + strings.Repeat(",{}", 1000) + "]}"} {
 		ev := event()
 		ev.Payload = []byte(payload)
@@ -140,6 +145,7 @@ func TestTrace(t *testing.T) {
 	if err := r.Route(&ev, &rec); err != nil {
 		t.Fatal(err)
 	}
+
 	want := "topic outbox.event.Order\nkey   \"4711\"\nvalue \"{\\\"total\\\": 1.10}\"\n" +
 		"      id: \"01937abc-0000-7000-8000-00000000002a\"\n      traceparent: \"00-11-22-01\"\n      tracestate: \"a=1,b:2\"\n"
 	if got := printed(&rec); got != want {
@@ -148,6 +154,7 @@ func TestTrace(t *testing.T) {
 	if err := r.Missing(traceColumn); err != nil {
 		t.Errorf("a table may be without the column: %v", err)
 	}
+
 	ev.Columns = nil
 	if err := r.Route(&ev, &rec); err != nil || len(rec.Headers) != 1 {
 		t.Errorf("without the column: %v, %d headers", err, len(rec.Headers))
@@ -175,6 +182,7 @@ func TestEnvelopeAndConverters(t *testing.T) {
 			Envelope:       "kind,n={number}",
 			Headers:        "number",
 		})
+
 		ev := event()
 		ev.Payload = []byte(`{"a": 1}`)
 		ev.PayloadType = pgtype.JSONBOID

@@ -27,6 +27,7 @@ func (m documentMaker) value(kinds []int) any {
 	case 2:
 		kinds = m.kinds(m.IntN(len(kinds)))
 	}
+
 	switch kinds[0] {
 	case 0:
 		return m.object(kinds[1:])
@@ -86,6 +87,7 @@ func TestExpansionNeverDropsAValue(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			ev := event()
 			ev.Payload = payload
 			ev.PayloadType = pgtype.JSONOID
@@ -93,6 +95,7 @@ func TestExpansionNeverDropsAValue(t *testing.T) {
 			if err := r.Route(&ev, &rec); err != nil {
 				t.Fatalf("%s, %s: %v", payload, mode, err)
 			}
+
 			var written, published any
 			if json.Unmarshal(payload, &written) != nil || json.Unmarshal(rec.Value, &published) != nil {
 				t.Fatalf("%s, %s: published invalid JSON: %s", payload, mode, rec.Value)
@@ -100,6 +103,7 @@ func TestExpansionNeverDropsAValue(t *testing.T) {
 			if published == string(payload) {
 				continue
 			}
+
 			structured++
 			if !sameValues(written, published) {
 				t.Fatalf("%s, %s: published %s", payload, mode, rec.Value)

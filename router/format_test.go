@@ -50,6 +50,7 @@ func BenchmarkFormats(b *testing.B) {
 			ev.PayloadType = pgtype.JSONBOID
 			var rec Record
 			b.ReportAllocs()
+
 			for b.Loop() {
 				if err := r.Route(&ev, &rec); err != nil {
 					b.Fatal(err)

@@ -20,6 +20,7 @@ func FuzzRoute(f *testing.F) {
 		int64(1_790_000_000_123_456), int32(1), uint8(0b0110_0000))
 	f.Add("Größe", "", "..", "p", "a/b", []byte{}, []byte(`{"a": "\ud800"}`), int64(-1), int32(0), uint8(0))
 	f.Add("HTTPServer", "1", "", "", "..", []byte(nil), []byte(`[]`), int64(0), int32(-1), uint8(0xff))
+
 	f.Fuzz(func(t *testing.T, aggregate, id, event, partition, topic string, payload, headers []byte, created int64, timeline int32, nulls uint8) {
 		ev := outbox.Event{
 			ID:            outbox.EventID{1, 2, 3},
@@ -29,12 +30,14 @@ func FuzzRoute(f *testing.F) {
 			CreatedAt: time.UnixMicro(created),
 			Position:  outbox.Position{Timeline: timeline, LSN: 42, Ordinal: 7},
 		}
+
 		columns := []*[]byte{&ev.AggregateType, &ev.AggregateID, &ev.EventType, &ev.PartitionKey, &ev.Topic, &ev.Payload, &ev.Headers}
 		for i, column := range columns {
 			if nulls&(1<<i) != 0 {
 				*column = nil
 			}
 		}
+
 		for _, cfg := range []Config{
 			defaults(),
 			{Service: ".", Topic: "{service}{event_type}", TopicMap: "order.created=new,größe=sizes", Format: "native"},
@@ -45,6 +48,7 @@ func FuzzRoute(f *testing.F) {
 			if !routeChecked(t, r, &ev, &rec) {
 				continue
 			}
+
 			before := clone(&rec)
 			saved := make([][]byte, len(columns))
 			for i, column := range columns {
@@ -53,12 +57,15 @@ func FuzzRoute(f *testing.F) {
 					(*column)[j] ^= 0x55
 				}
 			}
+
 			if !equal(&rec, before) {
 				t.Fatalf("the record changed with the event:\n%s\n%s", printed(&rec), printed(before))
 			}
+
 			for i, column := range columns {
 				copy(*column, saved[i])
 			}
+
 			// Route again, with a cached topic and a reused record.
 			if !routeChecked(t, r, &ev, &rec) || !equal(&rec, before) {
 				t.Fatalf("routed again it is another record:\n%s\n%s", printed(&rec), printed(before))
@@ -116,6 +123,7 @@ func FuzzHeaders(f *testing.F) {
 		if err != nil || !utf8.Valid(text) { // encoding/json replaces invalid UTF-8; the router keeps it
 			return
 		}
+
 		got := rec.Headers[1:]
 		if !slices.EqualFunc(got, want, sameHeader) {
 			t.Fatalf("%q: headers\n%q, encoding/json returns\n%q", text, got, want)
@@ -130,23 +138,28 @@ func entriesByEncodingJSON(text []byte) (entries []Header, ok bool) {
 	if bare := string(bytes.Join(bytes.Fields(text), nil)); bare == "null" || bare == "[]" {
 		return nil, true
 	}
+
 	dec := json.NewDecoder(bytes.NewReader(text))
 	if start, err := dec.Token(); err != nil || start != json.Delim('{') {
 		return nil, false
 	}
+
 	for dec.More() {
 		key, err := dec.Token()
 		if err != nil {
 			return nil, false
 		}
+
 		var raw json.RawMessage
 		if err := dec.Decode(&raw); err != nil {
 			return nil, false
 		}
+
 		h := Header{Key: key.(string), Value: raw}
 		if identity.Reserved(h.Key) {
 			h.Key = identity.WriterPrefix + h.Key
 		}
+
 		switch {
 		case string(raw) == "null":
 			h.Value = nil

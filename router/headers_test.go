@@ -45,6 +45,7 @@ func TestHeaders(t *testing.T) {
 			if err := newRouter(t, defaults()).Route(&ev, &rec); err != nil {
 				t.Fatal(err)
 			}
+
 			var got []string
 			for _, h := range rec.Headers[1:] { // the first is event_id
 				got = append(got, h.Key+"="+quoted(h.Value))
@@ -94,6 +95,7 @@ func TestHeaderCountLimit(t *testing.T) {
 		if err := r.Route(&ev, &rec); (err == nil) != c.ok {
 			t.Errorf("%d entries: %v", c.entries, err)
 		}
+
 		rec.Reset()
 		if cap(rec.Headers) > maxPooledHeaders {
 			t.Errorf("%d entries: a list for %d headers is kept", c.entries, cap(rec.Headers))

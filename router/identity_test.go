@@ -16,6 +16,7 @@ func TestEventIDOfAnyType(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, id := range []string{"1", "0000018f3c1e7a52-0242ac1300020000", string(make([]byte, 900))} {
 		var rec Record
 		if err := r.Route(&outbox.Event{IDText: []byte(id), Payload: []byte("p")}, &rec); err != nil {
@@ -34,10 +35,12 @@ func routeFrom(t *testing.T, cfg Config, table string, ev outbox.Event) *kgo.Rec
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var rec Record
 	if err := r.Route(&ev, &rec); err != nil {
 		t.Fatal(err)
 	}
+
 	out := &kgo.Record{Key: rec.Key, Value: rec.Value}
 	for _, h := range rec.Headers {
 		out.Headers = append(out.Headers, kgo.RecordHeader(h))
@@ -56,6 +59,7 @@ func TestIdentityIgnoresForwardedHeaders(t *testing.T) {
 			if got := identityOf(rec).Key(); got != ev.ID.String() || identity.Header(rec, "outbox_source") != nil {
 				t.Errorf("%s: identity %q, headers %q", name, got, rec.Headers)
 			}
+
 			ev.IDText = []byte("7")
 			cfg := cfg
 			if cfg.Format == formatDebezium {
@@ -64,6 +68,7 @@ func TestIdentityIgnoresForwardedHeaders(t *testing.T) {
 				}
 				cfg.Source = "shop/db"
 			}
+
 			for _, table := range []string{"orders", "payments"} {
 				if got, want := identityOf(routeFrom(t, cfg, table, ev)).Key(), "shop/db/public."+table+"#7"; got != want {
 					t.Errorf("%s: identity %q, want %q", name, got, want)
@@ -80,6 +85,7 @@ func TestShadowingHeadersAreRenamed(t *testing.T) {
 	for _, h := range routeFrom(t, Config{Format: "native", Headers: "app=shop"}, "orders", ev).Headers {
 		names = append(names, h.Key)
 	}
+
 	const want = "event_id event_type app writer_event_id writer_event_type aggregate_type writer_position writer_replayed writer_app"
 	if got := strings.Join(names, " "); got != want {
 		t.Errorf("headers %s, want %s", got, want)

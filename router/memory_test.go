@@ -60,12 +60,14 @@ func TestRecordOwnsItsBytes(t *testing.T) {
 		if err := newRouter(t, defaults()).Route(&ev, &rec); err != nil {
 			t.Fatal(err)
 		}
+
 		before := fmt.Sprintf("%q %q %q %q", rec.Topic, rec.Key, rec.Value, rec.Headers)
 		for _, b := range [][]byte{ev.AggregateType, ev.AggregateID, ev.EventType, ev.PartitionKey, ev.Topic, ev.Payload, ev.Headers} {
 			for i := range b {
 				b[i] = '#'
 			}
 		}
+
 		if after := fmt.Sprintf("%q %q %q %q", rec.Topic, rec.Key, rec.Value, rec.Headers); after != before {
 			t.Errorf("%s: the record has changed with the event:\n%s\n%s", name, before, after)
 		}
@@ -84,6 +86,7 @@ func TestResetReleasesLargeBuffers(t *testing.T) {
 		if err := r.Route(&ev, &rec); err != nil {
 			t.Fatal(err)
 		}
+
 		rec.Reset()
 		if kept := cap(rec.buf) > 0; kept != c.kept || cap(rec.buf) > maxPooledBuffer {
 			t.Errorf("after a payload of %d bytes the record keeps %d", c.payload, cap(rec.buf))
@@ -91,6 +94,7 @@ func TestResetReleasesLargeBuffers(t *testing.T) {
 		if rec.Topic != "" || rec.Key != nil || rec.Value != nil || len(rec.Headers) != 0 {
 			t.Errorf("Reset left %+v", rec)
 		}
+
 		for _, h := range rec.Headers[:cap(rec.Headers)] {
 			if h.Key != "" || h.Value != nil {
 				t.Fatalf("Reset left the header %+v, which holds the old buffer", h)
@@ -115,6 +119,7 @@ func TestTopicCacheIsBounded(t *testing.T) {
 			t.Fatalf("%d topics are cached, %d at most", len(r.topics), maxCachedTopics)
 		}
 	}
+
 	clear(r.topics)
 	long := outbox.Event{AggregateType: []byte("Order"), EventType: []byte(strings.Repeat("x", maxCacheKey))}
 	if err := r.Route(&long, &rec); err != nil || rec.Topic != "events" {

@@ -64,6 +64,7 @@ func TestTopic(t *testing.T) {
 			if cfg.Topic == "" {
 				cfg.Topic = "{service}.{aggregate}.{event}"
 			}
+
 			r := newRouter(t, cfg)
 			ev := outbox.Event{AggregateType: column(c.aggregate), EventType: column(c.event), Topic: column(c.own)}
 			for range 2 { // the second call hits the cache
@@ -90,6 +91,7 @@ func TestDefaultServiceIsTheDatabase(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var rec Record
 	if err := r.Route(&outbox.Event{AggregateType: []byte("Order"), EventType: []byte("created")}, &rec); err != nil {
 		t.Fatal(err)
@@ -172,6 +174,7 @@ func TestCreatedAt(t *testing.T) {
 		if err := newRouter(t, defaults()).Route(&ev, &rec); err != nil {
 			t.Fatal(err)
 		}
+
 		got := ""
 		for _, h := range rec.Headers {
 			if h.Key == "created_at" {
@@ -215,12 +218,14 @@ func TestGolden(t *testing.T) {
 		}
 		fmt.Fprintf(&got, "# %s\n%s\n", c.name, printed(&rec))
 	}
+
 	const file = "testdata/records.golden"
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		if err := os.WriteFile(file, got.Bytes(), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)

@@ -27,6 +27,7 @@ func TestHeadersFromColumns(t *testing.T) {
 		if err := r.Route(&ev, &rec); err != nil {
 			t.Fatal(err)
 		}
+
 		var got []string
 		for _, h := range rec.Headers[1:] { // skip event_id
 			got = append(got, h.Key+"="+string(h.Value))
@@ -76,6 +77,7 @@ func TestPartitionAndTimestamp(t *testing.T) {
 			}
 			continue
 		}
+
 		at := ""
 		if !rec.Timestamp.IsZero() {
 			at = rec.Timestamp.UTC().Format(time.RFC3339Nano)
@@ -190,6 +192,7 @@ func TestNoRowNamesAnInternalTopicOfKafka(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, reserved := range map[string]bool{
 		"__consumer_offsets": true, "__transaction_state": true, "__share_group_state": true, "__cluster_metadata": true,
 		"__remote_log_metadata": true, "__consumer.offsets": true, "._transaction_state": true,

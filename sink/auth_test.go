@@ -34,6 +34,7 @@ func TestSecurityIsValidated(t *testing.T) {
 		}
 		return path
 	}
+
 	text := file("text", "no PEM at all")
 	encrypted := file("encrypted", "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n")
 	for name, c := range map[string]struct {
@@ -113,11 +114,13 @@ func TestSecretsAreRedacted(t *testing.T) {
 	cfg := Config{
 		SASL: SASLConfig{Mechanism: "PLAIN", Password: secretOf("hunter22"), OAuth: OAuthConfig{Token: secretOf("hunter22"), ClientSecret: secretOf("hunter22")}},
 	}
+
 	var out bytes.Buffer
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x"} {
 		fmt.Fprintf(&out, verb+"\n", cfg)
 		fmt.Fprintf(&out, verb+"\n", &cfg.SASL.Password)
 	}
+
 	encoded, err := json.Marshal(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -150,6 +153,7 @@ func missingKeytabError(t *testing.T) error {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client, err := kgo.NewClient(append(opts, kgo.DisableClientMetrics())...)
 	if err != nil {
 		t.Fatal(err)
@@ -168,6 +172,7 @@ func TestAuthFailureStopsTheRelay(t *testing.T) {
 		start := func() *connectivity {
 			return newConnectivity(&Config{SASL: SASLConfig{Mechanism: "PLAIN"}}, slog.New(slog.NewTextHandler(&log, nil)))
 		}
+
 		ended := func(r *connectivity) error {
 			select {
 			case err := <-r.fatal:
@@ -176,6 +181,7 @@ func TestAuthFailureStopsTheRelay(t *testing.T) {
 				return nil
 			}
 		}
+
 		r := start()
 		r.OnBrokerRead(node, 36, 0, 0, 0, nil) // the SASLAuthenticate response that carries the error
 		r.OnBrokerConnect(node, 0, nil, refusal)
@@ -192,12 +198,14 @@ func TestAuthFailureStopsTheRelay(t *testing.T) {
 		if err := ended(r); err != nil {
 			t.Errorf("ended within the wait: %v", err)
 		}
+
 		r.OnBrokerRead(node, 3, 0, 0, 0, nil) // a Metadata response: authenticated
 		time.Sleep(rotation.GracePeriod)
 		r.OnBrokerConnect(node, 0, nil, refusal)
 		if err := ended(r); err != nil {
 			t.Errorf("ended by an old refusal: %v", err)
 		}
+
 		time.Sleep(rotation.GracePeriod / 2)
 		r.OnBrokerConnect(node, 0, nil, &net.OpError{Op: "dial", Err: errors.New("connection refused")}) // an outage in between
 		time.Sleep(rotation.GracePeriod / 2)
@@ -205,6 +213,7 @@ func TestAuthFailureStopsTheRelay(t *testing.T) {
 		if err := ended(r); err != nil {
 			t.Errorf("an outage counts as a refusal: %v", err)
 		}
+
 		time.Sleep(rotation.GracePeriod)
 		r.OnBrokerConnect(node, 0, nil, refusal)
 		if err := ended(r); err == nil {

@@ -22,6 +22,7 @@ func TestClassifyEveryCode(t *testing.T) {
 		3: Topic, 29: Topic, 43: Topic, 100: Topic, 103: Topic,
 		31: Fatal, 50: Fatal, 53: Fatal, 76: Fatal,
 	}
+
 	known := 0
 	for code := int16(-1); code <= 150; code++ {
 		err := kerr.ErrorForCode(code)
@@ -31,6 +32,7 @@ func TestClassifyEveryCode(t *testing.T) {
 		if k, ok := errors.AsType[*kerr.Error](err); ok && k.Code == code {
 			known++
 		}
+
 		for _, e := range []error{err, fmt.Errorf("wrapped: %w", err), errors.Join(errors.New("other"), err), &kadm.AuthError{Err: err}} {
 			if got := Classify(e); got != table[code] {
 				t.Errorf("%v (%d): %v, want %v", e, code, got, table[code])

@@ -11,6 +11,7 @@ func TestBackoffStaysInItsBounds(t *testing.T) {
 			t.Errorf("after %d failures: %v", failures, d)
 		}
 	}
+
 	if d := backoff(1); d > 60*time.Millisecond {
 		t.Errorf("first: %v", d)
 	}

@@ -22,11 +22,13 @@ func TestForgottenProducerCommitsAllOrNothing(t *testing.T) {
 	const busy, quiet = "busy", "quiet"
 	k := startFake(t, kfake.NumBrokers(2), kfake.SeedTopics(1, busy, quiet))
 	k.create(t, checkpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
+
 	for topic, node := range map[string]int32{busy: 0, checkpointTopic: 0, quiet: 1} {
 		if err := k.fake.MoveTopicPartition(topic, 0, node); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	r := startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second }) // Hurry commits both events together
 	r.resume(t, "shard")
 	publish := func(first uint64) error {
@@ -45,11 +47,13 @@ func TestForgottenProducerCommitsAllOrNothing(t *testing.T) {
 		if k.fake.CurrentNode() != 1 {
 			return nil, nil, false
 		}
+
 		k.fake.SleepControl(func() { // until the other broker has accepted the event and the checkpoint
 			for deadline := time.Now().Add(waitTimeout); r.mode.(*transactions).inFlight.Load() > 1 && time.Now().Before(deadline); {
 				time.Sleep(time.Millisecond)
 			}
 		})
+
 		topic := request.(*kmsg.ProduceRequest).Topics[0]
 		partition := kmsg.NewProduceResponseTopicPartition()
 		partition.ErrorCode = kerr.UnknownProducerID.Code
@@ -95,10 +99,12 @@ func TestUnconfirmedCommitTimesOut(t *testing.T) {
 							_, _ = k.client.Request(t.Context(), request) // the checkpoint shows the result
 						})
 					}
+
 					response := request.ResponseKind().(*kmsg.EndTxnResponse)
 					response.ErrorCode = kerr.CoordinatorNotAvailable.Code
 					return response, nil, true
 				})
+
 				to := &saver{acks: newAcks()}
 				r.produceFor(t, to, 1, "events")
 				r.Hurry()
@@ -115,6 +121,7 @@ func TestUnconfirmedCommitTimesOut(t *testing.T) {
 				if s := r.resume(t, "shard"); s.Position.XID != want {
 					t.Errorf("the checkpoint follows event %d, want %d", s.Position.XID, want)
 				}
+
 				r.produceFor(t, to, 2, "events")
 				r.Hurry()
 				to.wait(t, 2)
@@ -134,6 +141,7 @@ func startVirtualFake(t *testing.T) (*kafka, kgo.Opt) {
 		t.Fatal(err)
 	}
 	t.Cleanup(cluster.Close)
+
 	dialer := kgo.Dialer(network.DialContext)
 	client, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...), dialer)
 	if err != nil {

@@ -55,6 +55,7 @@ func TestAutoCompressesOnlyLargeBatches(t *testing.T) {
 		}
 		return nil, nil, false
 	})
+
 	p := start(t, k, func(c *Config) { c.Compression = "auto" })
 	for i, want := range []kgo.CompressionCodecType{kgo.CodecNone, kgo.CodecGzip} {
 		value := compressible[:500+i*1000]
@@ -76,6 +77,7 @@ func TestEventHubsAcceptsTheDefaultCodec(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(cluster.Close)
+
 	k := &kafka{brokers: cluster.ListenAddrs(), fake: cluster}
 	refuseCompressedBatches(k, kerr.UnsupportedForMessageFormat)
 	p := start(t, k, func(c *Config) { c.Compression, c.SASL = "auto", sasl })

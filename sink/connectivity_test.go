@@ -27,15 +27,18 @@ func TestIdleConnectionDoesNotImplyReachable(t *testing.T) {
 	if !r.connected() {
 		t.Error("unreachable although it has just answered")
 	}
+
 	r.mu.lastResponse[node.NodeID] = time.Now().Add(-livenessWindow)
 	r.OnBrokerConnect(node, 0, nil, refused)
 	if r.connected() {
 		t.Error("reachable because of connections that nobody reads from")
 	}
+
 	r.OnBrokerRead(node, 0, 0, 0, 0, nil)
 	if !r.connected() {
 		t.Error("unreachable although it answers: perhaps it takes no more connections")
 	}
+
 	other := kgo.BrokerMetadata{NodeID: 2, Host: "kafka-2", Port: 9092}
 	r.OnBrokerConnect(other, 0, conns(), nil)
 	r.mu.lastResponse[node.NodeID] = time.Now().Add(-livenessWindow)

@@ -22,6 +22,7 @@ func TestManyNewTopics(t *testing.T) {
 		lookups.Add(1)
 		return nil, nil, false
 	})
+
 	p := start(t, k, nil)
 	const topics = 300
 	for token := range uint64(2 * topics) {
@@ -47,6 +48,7 @@ func TestCheckpointTopicOnManagedService(t *testing.T) {
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
 		t.Fatalf("failed: %v", failed)
 	}
+
 	configs, err := k.admin.DescribeTopicConfigs(t.Context(), checkpointTopic)
 	if err != nil {
 		t.Fatal(err)

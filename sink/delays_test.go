@@ -36,6 +36,7 @@ func TestDeniedSubjectDiffersFromAFailedRegistry(t *testing.T) {
 			fmt.Fprint(w, `{"subject": "s", "version": 1, "id": 1, "schemaType": "JSON", "schema": "{}"}`)
 		}))
 		t.Cleanup(server.Close)
+
 		r := openRegistry(t, Schemas{URL: server.URL})
 		if err := r.check(t, "orders"); err != nil {
 			t.Fatal(err)

@@ -88,6 +88,7 @@ func TestIdleEntryHoldsNothing(t *testing.T) {
 	if e.kafka.Key != nil || e.kafka.Value != nil || e.Record.Value != nil || e.kafka.Context != nil || !e.kafka.Timestamp.IsZero() {
 		t.Errorf("it holds %+v", e.kafka)
 	}
+
 	for _, h := range e.Record.Headers[:cap(e.Record.Headers)] {
 		if h.Key != "" || h.Value != nil {
 			t.Errorf("it holds header %q", h.Key)
@@ -110,13 +111,16 @@ func TestIdleEntriesAreBoundedInBytes(t *testing.T) {
 			entries[i].Record.Value = rec.Value
 			entries[i].encoded = shared
 		}
+
 		for _, e := range entries {
 			p.Release(e)
 		}
+
 		idle := p.pool.idle.Load()
 		if idle > defaultBufferBytes+retainedBytes || idle < defaultBufferBytes/2 {
 			t.Errorf("records of %d bytes: %d bytes idle", size, idle)
 		}
+
 		n := 0
 		for p.pool.get() != nil {
 			n++
@@ -132,6 +136,7 @@ func TestRecordsInFlightDisplaceIdleEntries(t *testing.T) {
 	for range 20_000 {
 		p.Release(&Entry{p: p})
 	}
+
 	e := p.Acquire()
 	e.encoded = make([]byte, defaultBufferBytes)
 	p.pool.charge(e)
@@ -160,6 +165,7 @@ func TestPoolUnderConcurrency(t *testing.T) {
 			busy <- e
 		}
 	})
+
 	for range 2 {
 		wg.Go(func() {
 			for e := range busy {
@@ -181,10 +187,12 @@ func BenchmarkProduce(b *testing.B) {
 	to := &counts{}
 	b.ReportAllocs()
 	b.SetBytes(300)
+
 	for b.Loop() {
 		for p.Outstanding() > 16_000 {
 			runtime.Gosched()
 		}
+
 		e := p.Acquire()
 		e.Record.Topic = rec.Topic
 		e.Record.Key = rec.Key
@@ -194,6 +202,7 @@ func BenchmarkProduce(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+
 	if err := p.Flush(b.Context()); err != nil {
 		b.Fatal(err)
 	}

@@ -22,15 +22,18 @@ func TestExplicitPartitionAndTimestamp(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if failed := p.acks.wait(t, 4); len(failed) > 0 {
 		t.Fatal(failed)
 	}
+
 	got := k.read(t, topic, 4)
 	for partition := range int32(4) {
 		if records := got[partition]; len(records) != 1 || !records[0].Timestamp.Equal(at) {
 			t.Errorf("partition %d has %v, want one record of %v", partition, records, at)
 		}
 	}
+
 	err := p.try(9, router.Record{Topic: topic, Partition: 4, Placed: true})
 	if row, ok := errors.AsType[*RowError](err); !ok || row.Reason != NoPartition || Classify(err) != Row {
 		t.Errorf("partition 4 of 4: %v", err)
@@ -63,6 +66,7 @@ func TestRejectedTimestamp(t *testing.T) {
 		if err := p.try(uint64(token), router.Record{Topic: "t", Key: []byte("k"), Timestamp: c.at}); err != nil {
 			t.Fatal(err)
 		}
+
 		err := p.acks.wait(t, token+1)[uint64(token)]
 		if err == nil || Classify(err) != c.want {
 			t.Errorf("timestamp %v: %v is of class %v, want %v", c.at, err, Classify(err), c.want)

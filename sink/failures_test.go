@@ -23,12 +23,14 @@ func TestRetriableErrorIsLoggedOnceAndCounted(t *testing.T) {
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
 		t.Fatal(failed)
 	}
+
 	var well atomic.Bool
 	k.fake.ControlKey(int16(kmsg.Produce), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		k.fake.KeepControl()
 		if well.Load() {
 			return nil, nil, false
 		}
+
 		asked := req.(*kmsg.ProduceRequest)
 		resp := asked.ResponseKind().(*kmsg.ProduceResponse)
 		for _, topic := range asked.Topics {
@@ -45,6 +47,7 @@ func TestRetriableErrorIsLoggedOnceAndCounted(t *testing.T) {
 		}
 		return resp, nil, true
 	})
+
 	p.send(1, "orders", "k", "v")
 	limit := time.Now().Add(20 * time.Second)
 	counts, last := p.Refusals()
@@ -60,6 +63,7 @@ func TestRetriableErrorIsLoggedOnceAndCounted(t *testing.T) {
 	if n := strings.Count(p.log.String(), "reason=NOT_ENOUGH_REPLICAS"); n != 1 || !strings.Contains(p.log.String(), "min.insync.replicas") {
 		t.Errorf("named %d times, in\n%s", n, p.log)
 	}
+
 	well.Store(true)
 	if failed := p.acks.wait(t, 2); len(failed) > 0 {
 		t.Error(failed)
@@ -114,6 +118,7 @@ func TestOutageIsLoggedOnceForAllTopics(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Close(t.Context())
+
 	for outage := 1; outage <= 2; outage++ {
 		p.failures.observeAge(delayThreshold)
 		p.failures.recordError("other", kerr.NotLeaderForPartition) // counted, but logged elsewhere
@@ -125,9 +130,11 @@ func TestOutageIsLoggedOnceForAllTopics(t *testing.T) {
 			t.Errorf("%d warnings for %d outages", n, outage)
 		}
 	}
+
 	for n := range topics {
 		p.topics.notReady(p.topics.get(fmt.Sprint("t", n)), kerr.LeaderNotAvailable)
 	}
+
 	for _, topic := range p.topics.all() {
 		p.topics.markWritable(topic)
 	}

@@ -41,6 +41,7 @@ func TestPacingDelaysNoOtherFlow(t *testing.T) {
 	concurrent := brokerDelays{service: []time.Duration{0}, overlap: 20 * ms, jitter: 0.3}
 	replicated := nearby(10*ms, 10*ms, 10*ms)
 	busy := streamLoad(500, 1, ms)
+
 	slowdown := func(p *timedProducer) {
 		p.model.setService([]time.Duration{40 * ms})
 		streamLoad(300, 1, 5*ms)(p)
@@ -257,6 +258,7 @@ func TestFlushAndCloseAreNotHeld(t *testing.T) {
 					p.Hurry()
 					time.Sleep(ms)
 				}
+
 				if got := p.model.requests() - before; got != 1 {
 					t.Fatalf("%d requests were sent, want the second record to be held", got)
 				}

@@ -99,6 +99,7 @@ func (k *kafka) setLimit(t testing.TB, topic string, limit int) {
 	if k.fake != nil {
 		return
 	}
+
 	// The partition applies the new limit asynchronously, so probe it with records.
 	noise := make([]byte, limit+500)
 	_, _ = rand.Read(noise) // incompressible
@@ -123,6 +124,7 @@ func (k *kafka) set(t testing.TB, topic, name, value string) {
 	if _, err := resp.On(topic, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	// The change reaches the broker shortly after the controller has responded.
 	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(5 * time.Millisecond) {
 		configs, err := k.admin.DescribeTopicConfigs(t.Context(), topic)
@@ -146,6 +148,7 @@ func (k *kafka) read(t testing.TB, topic string, n int) map[int32][]*kgo.Record 
 		t.Fatal(err)
 	}
 	defer consumer.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	got := make(map[int32][]*kgo.Record)
@@ -211,6 +214,7 @@ func (a *acks) wait(t testing.TB, n int) map[uint64]error {
 				failed[token] = err
 			}
 		}
+
 		twice := slices.Clone(a.twice)
 		a.mu.Unlock()
 		if len(twice) > 0 {
@@ -219,6 +223,7 @@ func (a *acks) wait(t testing.TB, n int) map[uint64]error {
 		if got >= n {
 			return failed
 		}
+
 		select {
 		case <-a.moved:
 		case <-timeout:
@@ -254,12 +259,14 @@ func start(t testing.TB, k *kafka, change func(*Config), opts ...kgo.Opt) *runni
 	if change != nil {
 		change(&cfg)
 	}
+
 	r := &running{t: t, log: &logBuffer{}, reg: prometheus.NewRegistry(), acks: newAcks(), done: make(chan error, 1)}
 	var err error
 	r.Producer, err = New(cfg, r.reg, slog.New(slog.NewTextHandler(r.log, nil)), opts...)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() { r.done <- r.Run(ctx) }()
 	t.Cleanup(func() {
@@ -267,6 +274,7 @@ func start(t testing.TB, k *kafka, change func(*Config), opts ...kgo.Opt) *runni
 		if err := <-r.done; err != nil && !t.Failed() {
 			t.Errorf("run: %v", err)
 		}
+
 		now, cancel := context.WithCancel(context.Background())
 		cancel()
 		r.Close(now)
@@ -299,6 +307,7 @@ func (r *running) offer(to Acker, token uint64, rec router.Record) error {
 			}
 			return err
 		}
+
 		select {
 		case <-r.Wake():
 		case <-timeout:

@@ -31,6 +31,7 @@ func TestRaisedLimitAppliesAfterAClientReplacement(t *testing.T) {
 		p.acks.wait(t, i+1)
 		k.setLimit(t, topic, 20000)
 	}
+
 	p.Revalidate()
 	large := strings.Repeat("x", 5000)
 	p.send(2, "a", "k", large) // replaces the client
@@ -57,6 +58,7 @@ func TestDeniedMetadataIsNotOvertaken(t *testing.T) {
 				p.send(0, "t", "k", "0")
 				p.acks.wait(t, 1)
 			}
+
 			first := p.admitted(t, 1, numbered(1))
 			second := p.admitted(t, 2, numbered(2))
 			denial := k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})
@@ -69,6 +71,7 @@ func TestDeniedMetadataIsNotOvertaken(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			p.mode.submit(first)
 			delay.await(t)
 			denial.Remove()
@@ -77,6 +80,7 @@ func TestDeniedMetadataIsNotOvertaken(t *testing.T) {
 			p.mode.submit(second)
 			ctx, done := context.WithTimeout(t.Context(), 2*time.Second)
 			defer done()
+
 			_ = written.Wait(ctx, 1)
 			close(delay.release)
 			if failed := p.acks.wait(t, before+2); failed[1] != nil && failed[2] == nil {
@@ -94,6 +98,7 @@ func TestRecordThatKgoRefusesIsNotOvertaken(t *testing.T) {
 		"size":      func(r *kgo.Record) { r.Value = make([]byte, 5000) },
 		"partition": func(r *kgo.Record) { r.Partition = 8 },
 	}
+
 	for _, c := range []struct {
 		name, fault string
 		known       bool // kgo has the topic's metadata
@@ -126,6 +131,7 @@ func TestRecordThatKgoRefusesIsNotOvertaken(t *testing.T) {
 				p.mode.submit(e)
 			}
 			delay.await(t)
+
 			flushed := make(chan error)
 			go func() { flushed <- p.Flush(t.Context()) }()
 			k.read(t, "t", before+1)
@@ -157,12 +163,14 @@ func TestSequenceOfAFailedBatchIsNotReused(t *testing.T) {
 		batches <- [3]int64{b.ProducerID, int64(b.ProducerEpoch), int64(b.FirstSequence)}
 		return nil, nil, false
 	})
+
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.UnknownServerError})
 	p := start(t, k, nil)
 	p.send(1, "t", "k", "1")
 	if failed := p.acks.wait(t, 1); !errors.Is(failed[1], kerr.UnknownServerError) {
 		t.Fatalf("failures: %v", failed)
 	}
+
 	p.send(2, "t", "other", "2")
 	p.acks.wait(t, 2)
 	if first, second := <-batches, <-batches; first == second {
@@ -186,9 +194,11 @@ func TestFirstBatchOfAPartitionIsSentAlone(t *testing.T) {
 		k.fake.SleepControl(func() { <-respond })
 		return nil, nil, false
 	})
+
 	p.send(1, "t", "k", "1")
 	<-sent.requests
 	p.send(2, "t", "k", "2")
+
 	select {
 	case <-sent.requests:
 		t.Error("the second batch was sent before the first was accepted")

@@ -28,6 +28,7 @@ func startShared(t *testing.T, k *kafka, opts ...kgo.Opt) *Shared {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -62,6 +63,7 @@ func (s *source) offer(topic string) bool {
 		s.sent++
 		return true
 	}
+
 	p.Release(e)
 	if !errors.Is(err, ErrPending) {
 		s.t.Fatal(err)
@@ -107,6 +109,7 @@ func TestLaneRecallsOnlyItsOwnRecords(t *testing.T) {
 	if n := a.Recall(); n != 1 || a.Outstanding() != 0 || a.Waiting() != nil || b.Outstanding() != 1 {
 		t.Fatalf("%d records were recalled, and the lanes have %d and %d", n, a.Outstanding(), b.Outstanding())
 	}
+
 	k.create(t, "missing", 1, nil)
 	if err := b.result(); err != nil || a.Published() != 0 || b.Published() != 1 {
 		t.Errorf("error %v; the lanes have published %d and %d", err, a.Published(), b.Published())
@@ -124,18 +127,22 @@ func TestRejectionOfASharedBatchBlamesNoLane(t *testing.T) {
 		eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
 		return lane.result()
 	}
+
 	a.send("shared")
 	if err := flushed(a); err != nil {
 		t.Fatal(err)
 	}
+
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.InvalidRecord, Count: 2})
 	a.send("shared")
 	b.send("shared")
+
 	for _, lane := range []*source{a, b} {
 		if err := flushed(lane); err == nil || Classify(err) != Session {
 			t.Fatalf("got %v, want an error of class Session", err)
 		}
 	}
+
 	// Each lane is refused once, although the other has started the new generation, so that it sees its failure.
 	a.send("shared")
 	for range 3 {
@@ -143,6 +150,7 @@ func TestRejectionOfASharedBatchBlamesNoLane(t *testing.T) {
 			t.Fatal("the second lane may send while the first looks for its invalid record")
 		}
 	}
+
 	if err := flushed(a); Classify(err) != Row {
 		t.Errorf("a lane that sent alone got %v, want an error of class Row", err)
 	}
@@ -181,17 +189,20 @@ func TestLaneWaitsForTheCanceledRecordsOfAnother(t *testing.T) {
 	flush := func(lane *source) {
 		eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
 	}
+
 	a.send("shared")
 	flush(a)
 	a.send("shared")
 	topic := s.topics.get("shared") // a record of another partition fails
 	topic.generation.Load().cancel(kerr.UnknownServerError)
 	s.failureReported(topic)
+
 	for range 3 {
 		if b.offer("shared") {
 			t.Fatal("a record was accepted while the client holds a canceled one")
 		}
 	}
+
 	var flushing sync.WaitGroup
 	defer flushing.Wait()
 	flushing.Go(func() { _ = s.Flush(t.Context()) }) // the results show a failure
@@ -223,11 +234,13 @@ func TestOverdueRequestPostponesAbandoning(t *testing.T) {
 	if err := s.abandonOverdue(t.Context()); err != nil || delayed.Outstanding() != 1 {
 		t.Fatalf("error %v; %d records are left, want 1", err, delayed.Outstanding())
 	}
+
 	healthy.publish("healthy")
 	stuck.Abandon()
 	if !s.state.risksOrder() {
 		t.Fatal("one lane may abandon the delayed request of another")
 	}
+
 	delayed.Abandon()
 	if err := delayed.result(); !errors.As(err, new(abandonedError)) {
 		t.Fatalf("got %v, want an abandoned record", err)
@@ -240,12 +253,14 @@ func TestRequestIsOverdueUntilTheBrokerAnswersOrCloses(t *testing.T) {
 	type event func(*requestTracker)
 	ended := func(e kgo.BrokerE2E) event { return func(r *requestTracker) { r.OnBrokerE2E(broker, produce, e) } }
 	read := func(err error) event { return ended(kgo.BrokerE2E{BytesWritten: 9, ReadErr: err}) }
+
 	failedWrite := func(written int, err error) event {
 		return func(r *requestTracker) {
 			r.OnBrokerWrite(broker, produce, written, 0, 0, err)
 			ended(kgo.BrokerE2E{BytesWritten: written, WriteErr: err})(r)
 		}
 	}
+
 	sent := func(r *requestTracker) { r.OnBrokerWrite(broker, produce, 9, 0, 0, nil) }
 	unread := ended(kgo.BrokerE2E{BytesWritten: 9, WriteErr: errors.New("the connection has died")})
 	for _, test := range []struct {

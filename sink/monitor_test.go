@@ -38,10 +38,12 @@ func TestKeysMoveToAddedPartitions(t *testing.T) {
 			if transactional {
 				r.resume(t, "shard")
 			}
+
 			publish(0)
 			if _, err := k.admin.CreatePartitions(t.Context(), 1, "t"); err != nil {
 				t.Fatal(err)
 			}
+
 			for key, deadline := 1, time.Now().Add(infoRefresh/4); time.Now().Before(deadline); key++ {
 				publish(key)
 				if ends, _ := k.admin.ListEndOffsets(t.Context(), "t"); ends["t"][1].Offset > 0 {
@@ -66,6 +68,7 @@ func TestBlockedTransactionIsReportedOnlyIfItPersists(t *testing.T) {
 		}}
 		return resp, nil, true
 	})
+
 	// The producer does not run, so that only the test calls warnIfBlocked.
 	log := &logBuffer{}
 	p, err := New(startExactlyOnce(t, k, nil).cfg, prometheus.NewRegistry(), slog.New(slog.NewTextHandler(log, nil)))
@@ -73,6 +76,7 @@ func TestBlockedTransactionIsReportedOnlyIfItPersists(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.client.Load().Close()
+
 	p.mode.(*transactions).startSession("test-shard")
 	for _, step := range []struct{ transaction, warnings int }{{1, 0}, {2, 0}, {2, 1}, {2, 1}, {3, 1}, {3, 2}} {
 		startMillis.Store(int64(step.transaction))
@@ -81,6 +85,7 @@ func TestBlockedTransactionIsReportedOnlyIfItPersists(t *testing.T) {
 			t.Fatalf("%d warnings at %+v\n%s", n, step, log)
 		}
 	}
+
 	if _, last := p.Refusals(); !strings.Contains(last.Text, "orders-2") {
 		t.Errorf("the last failure is %+v, want it to name the partition", last)
 	}

@@ -23,6 +23,7 @@ func TestOptionsThatBreakOrderAreRefused(t *testing.T) {
 		"DisableIdempotentWrite":             {kgo.DisableIdempotentWrite()},
 		"AllowIdempotentProduceCancellation": {kgo.AllowIdempotentProduceCancellation()},
 	}
+
 	for name, opts := range options {
 		_, err := New(cfg, prometheus.NewRegistry(), slog.New(slog.DiscardHandler), opts...)
 		if err == nil || !strings.Contains(err.Error(), "kgo."+name+" is not supported") {
@@ -51,12 +52,14 @@ func TestCallersTLSOptionApplies(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	start(t, &kafka{brokers: []string{listener.Addr().String()}}, nil, kgo.DialTLSConfig(new(tls.Config)))
 	conn, err := listener.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	const handshake = 22 // the content type of the first TLS record
 	first := make([]byte, 1)
 	if _, err := conn.Read(first); err != nil || first[0] != handshake {
@@ -78,11 +81,13 @@ func startLeased(t *testing.T, k *kafka) (p *running, valid *atomic.Bool) {
 		}
 		return ok
 	})
+
 	p.send(0, "t", "k", "0")
 	p.acks.wait(t, 1)
 	valid.Store(false)
 	p.send(1, "t", "k", "1")
 	p.send(2, "t", "k", "2")
+
 	for range 2 { // the first attempt, and a retry on a new connection
 		select {
 		case <-refused:
@@ -90,6 +95,7 @@ func startLeased(t *testing.T, k *kafka) (p *running, valid *atomic.Bool) {
 			t.Fatal("the lease was not checked")
 		}
 	}
+
 	if n := k.end(t, "t"); n != 1 {
 		t.Fatalf("%d records were written, want 1", n)
 	}
@@ -114,6 +120,7 @@ func TestRenewedLeaseSendsRecordsInOrder(t *testing.T) {
 	if failed := p.acks.wait(t, 3); len(failed) > 0 {
 		t.Fatal(failed)
 	}
+
 	got := ""
 	for _, r := range k.read(t, "t", 3)[0] {
 		got += string(r.Value)

@@ -64,9 +64,11 @@ func TestFailedBatchIsNotOvertaken(t *testing.T) {
 			if err := p.admit(second, p.acks, 2); err != nil {
 				t.Fatal(err)
 			}
+
 			k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: code})
 			p.send(1, "t", "k", "1")
 			delay.await(t)
+
 			p.mode.submit(second)
 			if err := p.Produce(third, p.acks, 3); !errors.Is(err, ErrPending) || p.Queue(third, p.acks, 3) {
 				t.Errorf("record 3 was accepted before the failure was reported (%v)", err)
@@ -79,6 +81,7 @@ func TestFailedBatchIsNotOvertaken(t *testing.T) {
 			for n := range uint64(3) {
 				p.send(10+n, "t", "k", fmt.Sprint(n+1))
 			}
+
 			got := ""
 			for _, r := range k.read(t, "t", 4)[0] {
 				got += string(r.Value)
@@ -119,6 +122,7 @@ func TestAuthFailureIsNeitherARejectionNorOvertaken(t *testing.T) {
 				}
 				return nil, nil, false
 			})
+
 			delay := &delayedFailure{failed: make(chan struct{}), release: make(chan struct{})}
 			p := start(t, k, nil, kgo.WithHooks(delay), kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
 				if denied.Load() {
@@ -126,21 +130,25 @@ func TestAuthFailureIsNeitherARejectionNorOvertaken(t *testing.T) {
 				}
 				return new(net.Dialer).DialContext(ctx, network, address)
 			}))
+
 			record := func(value string) router.Record {
 				return router.Record{Topic: "t", Key: []byte("k"), Value: []byte(value)}
 			}
+
 			first := p.admitted(t, 1, record("1"))
 			second := p.admitted(t, 2, record("2"))
 			third := p.Acquire()
 			denied.Store(true)
 			p.mode.submit(first)
 			delay.await(t)
+
 			denied.Store(false)
 			p.mode.submit(second)
 			third.Record = record("3")
 			if err := p.Produce(third, p.acks, 3); !errors.Is(err, ErrPending) {
 				t.Errorf("record 3 was accepted before the failure was reported (%v)", err)
 			}
+
 			close(delay.release)
 			failed := p.acks.wait(t, 2)
 			for _, err := range []error{failed[1], failed[2]} {
@@ -170,6 +178,7 @@ func TestCanceledRecordIsReportedInPartitionOrder(t *testing.T) {
 		k.fake.SleepControl(func() { <-respond })
 		return nil, nil, false
 	})
+
 	p := start(t, k, nil)
 	p.send(1, "t", "k", "1")
 	<-received
@@ -198,6 +207,7 @@ func TestSendStopsAfterAFailure(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if n := k.end(t, "t"); n != 0 {
 		t.Errorf("%d records overtook the failed one", n)
 	}

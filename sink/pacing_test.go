@@ -40,6 +40,7 @@ func TestTransactionFreesBufferBeforeCommit(t *testing.T) {
 		atCommit <- state{r.FreeBytes(), r.Published()}
 		return nil, nil, false
 	})
+
 	to := &saver{acks: newAcks()}
 	r.produceFor(t, to, 1, "t")
 	if failed := to.wait(t, 1); len(failed) > 0 {

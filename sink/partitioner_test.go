@@ -30,10 +30,12 @@ func TestPartitionersMatchOtherClients(t *testing.T) {
 			p := start(t, k, func(cfg *Config) { cfg.Partitioner = c.partitioner })
 			computed := make([]int32, len(c.want))
 			produced := make([]int32, len(c.want))
+
 			for i, key := range keys[:len(c.want)] {
 				computed[i], _ = c.partitioner.Partition([]byte(key), int(c.partitions))
 				p.send(uint64(i), "t", key, "v")
 			}
+
 			for partition, records := range k.read(t, "t", len(c.want)) {
 				for _, r := range records {
 					produced[slices.Index(keys, string(r.Key))] = partition

@@ -45,6 +45,7 @@ func TestTrialRecordIsSerializedOnce(t *testing.T) {
 	k := startFake(t, kfake.SeedTopics(1, "orders"))
 	r := registry(t)
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.TopicAuthorizationFailed, Count: 2})
+
 	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Check: true} })
 	for token := uint64(0); ; token++ {
 		p.mustQueue(token, "orders", "k", `{"id": 1}`)
@@ -52,6 +53,7 @@ func TestTrialRecordIsSerializedOnce(t *testing.T) {
 			break
 		}
 	}
+
 	if got, want := string(k.read(t, "orders", 1)[0][0].Value), orderPrefix+`{"id": 1}`; got != want {
 		t.Errorf("value %q, want %q", got, want)
 	}

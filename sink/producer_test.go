@@ -34,6 +34,7 @@ func checkOrder(t *testing.T, got map[int32][]*kgo.Record, keys, perKey int) {
 			home[key] = partition
 		}
 	}
+
 	for i := range keys {
 		if key := fmt.Sprint("k", i); next[key] != perKey {
 			t.Fatalf("key %s: %d of %d records", key, next[key], perKey)
@@ -53,6 +54,7 @@ func TestPerKeyOrder(t *testing.T) {
 			token++
 		}
 	}
+
 	if failed := p.acks.wait(t, keys*perKey); len(failed) > 0 {
 		t.Fatalf("failed: %v", failed)
 	}
@@ -68,10 +70,12 @@ func TestHurry(t *testing.T) {
 	k := startFake(t, kfake.DefaultNumPartitions(1))
 	p := start(t, k, func(cfg *Config) { cfg.Linger = time.Second }, kgo.WithHooks(sizes), kgo.ProducerLinger(time.Minute))
 	p.send(0, "one", "k", "v")
+
 	for p.Outstanding() > 0 { // Hurry has no effect until kgo has loaded the topic
 		p.Hurry()
 		time.Sleep(time.Millisecond)
 	}
+
 	<-sizes
 	token := uint64(1)
 	for _, want := range []int{2, 1, 3} {
@@ -101,6 +105,7 @@ func TestAcksArriveInPartitionOrder(t *testing.T) {
 	for token := range uint64(n) {
 		p.send(token, "one", "k", "v")
 	}
+
 	p.acks.wait(t, n)
 	for i, token := range p.acks.order {
 		if token != uint64(i) {
@@ -121,6 +126,7 @@ func TestRecordArrivesUnchanged(t *testing.T) {
 		{Key: []byte{}, Value: []byte(long)},
 		{Key: nil, Value: []byte("\x00\xff")},
 	}
+
 	for i, rec := range records {
 		rec.Topic = topic
 		if err := p.try(uint64(i), rec); err != nil {
@@ -128,6 +134,7 @@ func TestRecordArrivesUnchanged(t *testing.T) {
 		}
 		p.acks.wait(t, i+1) // one batch each, so that the order across partitions is known
 	}
+
 	seen := 0
 	for _, part := range k.read(t, topic, len(records)) {
 		for _, r := range part {
@@ -156,6 +163,7 @@ func same(got *kgo.Record, want *router.Record) bool {
 	if !equal(got.Key, want.Key) || !equal(got.Value, want.Value) || len(got.Headers) != len(want.Headers) {
 		return false
 	}
+
 	for i, h := range got.Headers {
 		if h.Key != want.Headers[i].Key || !equal(h.Value, want.Headers[i].Value) {
 			return false
@@ -204,6 +212,7 @@ func TestProduceErrorClasses(t *testing.T) {
 			} else if got := Classify(failed[1]); failed[1] == nil || got != c.want {
 				t.Fatalf("%v: %v, want %v", failed[1], got, c.want)
 			}
+
 			// The producer remains usable.
 			p.send(2, "t", "k", "after")
 			if failed := p.acks.wait(t, 3); failed[2] != nil {
@@ -238,10 +247,12 @@ func TestRejectedBatchFailsLaterRecords(t *testing.T) {
 			break
 		}
 	}
+
 	failed := p.acks.wait(t, int(token))
 	if len(failed) == 0 {
 		t.Fatal("nothing failed")
 	}
+
 	for token, err := range failed {
 		if Classify(err) != Row {
 			t.Errorf("token %d: %v", token, err)
@@ -254,6 +265,7 @@ func TestTooLargeIsFoundBeforeItIsSent(t *testing.T) {
 	p := start(t, k, func(c *Config) { c.MaxMessageBytes = 500_000 })
 	small := name(t, "small")
 	k.create(t, small, 1, map[string]string{"max.message.bytes": "10000"})
+
 	fits := func(limit int) router.Record {
 		rec := router.Record{Topic: small, Key: []byte("k"), Value: make([]byte, limit-100)}
 		rec.Value = make([]byte, len(rec.Value)+limit-batchSize(&rec))
@@ -262,6 +274,7 @@ func TestTooLargeIsFoundBeforeItIsSent(t *testing.T) {
 		}
 		return rec
 	}
+
 	over := fits(10000)
 	over.Value = append(over.Value, 0)
 	err := p.try(0, over)
@@ -270,15 +283,18 @@ func TestTooLargeIsFoundBeforeItIsSent(t *testing.T) {
 		!strings.Contains(err.Error(), "kafka-configs.sh --bootstrap-server 127.0.0.1:") {
 		t.Fatalf("got %v", err)
 	}
+
 	// A record of exactly the limit is accepted.
 	for token := range uint64(20) {
 		if err := p.try(token, fits(10000)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if failed := p.acks.wait(t, 20); len(failed) > 0 {
 		t.Fatal(failed)
 	}
+
 	large := name(t, "large")
 	over = router.Record{Topic: large, Key: []byte("k"), Value: make([]byte, 500_000)}
 	row, ok = errors.AsType[*RowError](p.try(20, over))
@@ -293,6 +309,7 @@ func TestBatchesRespectTopicLimit(t *testing.T) {
 	p := start(t, k, func(c *Config) { c.Compression = "none" })
 	topic := name(t, "batches")
 	k.create(t, topic, 1, map[string]string{"max.message.bytes": "5000"})
+
 	const n = 2000
 	for token := range uint64(n) {
 		p.send(token, topic, "k", strings.Repeat("v", 100))
@@ -325,21 +342,25 @@ func TestCloseReportsEveryRecord(t *testing.T) {
 	p.send(0, "t", "k", "0")
 	p.acks.wait(t, 1)
 	k.fake.Close()
+
 	const n = 100
 	for token := uint64(1); token < n; token++ {
 		p.send(token, "t", "k", "v")
 	}
+
 	now, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := p.Flush(now); !errors.Is(err, context.Canceled) {
 		t.Errorf("flush: %v", err)
 	}
+
 	p.Close(now)
 	for token, err := range p.acks.wait(t, n) {
 		if Classify(err) != Session {
 			t.Errorf("token %d: %v", token, err)
 		}
 	}
+
 	if p.Outstanding() != 0 {
 		t.Errorf("%d outstanding", p.Outstanding())
 	}
@@ -354,12 +375,14 @@ func TestNewChecksItsConfiguration(t *testing.T) {
 	if err == nil {
 		t.Fatal("accepted")
 	}
+
 	for _, name := range []string{"KAFKA_BROKERS", "KAFKA_COMPRESSION", "KAFKA_LINGER", "KAFKA_MAX_MESSAGE_BYTES",
 		"KAFKA_TOPIC_PARTITIONS", "KAFKA_TOPIC_REPLICATION_FACTOR", "KAFKA_UNKNOWN_TOPIC_WAIT", "KAFKA_TRANSACTIONAL_ID", "KAFKA_TRANSACTION_INTERVAL"} {
 		if !strings.Contains(err.Error(), name+": ") {
 			t.Errorf("nothing about %s in: %v", name, err)
 		}
 	}
+
 	if n := strings.Count(err.Error(), "KAFKA_BROKERS"); n != 4 {
 		t.Errorf("%d brokers are wrong, %d were named", 4, n)
 	}

@@ -18,6 +18,7 @@ func TestProducerIDRefusedOnce(t *testing.T) {
 		t.Fatalf("got %v", err)
 	}
 	p.log.await(t, "kafka client replaced")
+
 	p.send(1, "t", "k", "taken")
 	if failed := p.acks.wait(t, 2); failed[1] != nil {
 		t.Fatal(failed[1])

@@ -32,6 +32,7 @@ func (r *running) produceOrQueue(token uint64, topic, key, value string) error {
 			r.Release(e)
 			return err
 		}
+
 		select {
 		case <-r.Wake():
 		case <-timeout:
@@ -66,6 +67,7 @@ func TestMissingTopicDoesNotBlockOthers(t *testing.T) {
 			}
 		}
 	}
+
 	send(missing, 0, before)
 	send(present, 0, perKey)
 	if failed := p.acks.wait(t, keys*perKey); len(failed) > 0 {
@@ -80,6 +82,7 @@ func TestMissingTopicDoesNotBlockOthers(t *testing.T) {
 	if n := p.Outstanding(); n != keys*before {
 		t.Errorf("%d outstanding", n)
 	}
+
 	k.create(t, missing, 3, nil)
 	send(missing, before, perKey)
 	if failed := p.acks.wait(t, int(token)); len(failed) > 0 {
@@ -98,6 +101,7 @@ func (r *running) metric(t *testing.T, name string) (sum float64) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			if f.GetName() == name {
@@ -120,15 +124,18 @@ func TestQueueFailsInOrderAfterTimeout(t *testing.T) {
 	for ; err == nil; token++ {
 		err = p.produceOrQueue(token, topic, "k", "v")
 	}
+
 	token-- // this record was not accepted
 	if te, ok := errors.AsType[*TopicError](err); !ok || te.Topic != topic {
 		t.Fatalf("got %v", err)
 	}
+
 	p.acks.mu.Lock()
 	defer p.acks.mu.Unlock()
 	if len(p.acks.order) != int(token) {
 		t.Fatalf("%d of %d were reported before the next was rejected", len(p.acks.order), token)
 	}
+
 	for i, reported := range p.acks.order {
 		if err := p.acks.err[reported]; reported != uint64(i) || Classify(err) != Topic || !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			t.Fatalf("result %d is for token %d: %v", i, reported, err)
@@ -145,14 +152,17 @@ func TestRecall(t *testing.T) {
 	for token := range uint64(5) {
 		p.mustQueue(token, topic, "k", "recalled")
 	}
+
 	for deadline := time.Now().Add(waitTimeout); p.Waiting()[topic] != 5; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("nothing waits for the topic")
 		}
 	}
+
 	if n := p.Recall(); n != 5 || p.Outstanding() != 0 || p.Waiting() != nil {
 		t.Fatalf("recalled %d, %d are outstanding, %v wait", n, p.Outstanding(), p.Waiting())
 	}
+
 	p.mustQueue(5, topic, "k", "again")
 	k.create(t, topic, 1, nil)
 	if failed := p.acks.wait(t, 1); len(failed) > 0 || p.acks.order[0] != 5 {
@@ -174,12 +184,14 @@ func TestQueuedRecordExceedsTopicLimit(t *testing.T) {
 	p.mustQueue(1, topic, "k", large)
 	p.mustQueue(2, topic, "k", "behind")
 	k.create(t, topic, 1, map[string]string{"max.message.bytes": "10000"})
+
 	failed := p.acks.wait(t, 3)
 	for token := range uint64(3) {
 		if err := failed[token]; (err == nil) != (token == 0) || Classify(err) != Session {
 			t.Errorf("token %d: %v", token, err)
 		}
 	}
+
 	if row, ok := errors.AsType[*RowError](p.produceOrQueue(3, topic, "k", large)); !ok || row.Reason != TooLarge {
 		t.Errorf("sent again: %v", row)
 	}
@@ -197,6 +209,7 @@ func TestClientIsReplacedWhileRecordsWait(t *testing.T) {
 	k.setLimit(t, "there", 5000)
 	p.topics.refreshAll()
 	p.log.await(t, "kafka client replaced")
+
 	k.create(t, "missing", 1, nil)
 	if failed := p.acks.wait(t, 2); len(failed) > 0 {
 		t.Fatal(failed)
@@ -217,30 +230,37 @@ func TestDeniedTopicIsRetriedWithOneRecord(t *testing.T) {
 			}
 			return true
 		}})
+
 	p.mustQueue(0, "t", "k", "first")
 	if failed := p.acks.wait(t, 1); Classify(failed[0]) != Topic {
 		t.Fatalf("got %v", failed[0])
 	}
+
 	const n = 20
 	for token := uint64(1); token <= n; token++ {
 		p.mustQueue(token, "t", "k", fmt.Sprint(token-1))
 	}
+
 	p.mustQueue(n+1, "other", "k", "v")
 	if failed := p.acks.wait(t, 2); len(failed) != 1 {
 		t.Fatalf("failed: %v", failed)
 	}
+
 	for deadline := time.Now().Add(waitTimeout); denied.Hits() < 4; time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("tried %d times", denied.Hits())
 		}
 	}
+
 	if n := largest.Load(); n != 1 {
 		t.Errorf("a topic that refuses records was sent %d at once", n)
 	}
+
 	denied.Remove()
 	if failed := p.acks.wait(t, n+2); len(failed) != 1 {
 		t.Fatalf("failed: %v", failed)
 	}
+
 	for i, r := range k.read(t, "t", n)[0] {
 		if string(r.Value) != fmt.Sprint(i) {
 			t.Fatalf("record %d is %s", i, r.Value)
@@ -257,15 +277,18 @@ func TestDeniedTopicTimesOut(t *testing.T) {
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})
 	p.mustQueue(0, "t", "k", "v")
 	p.acks.wait(t, 1)
+
 	for token := uint64(1); token <= 5; token++ {
 		p.mustQueue(token, "t", "k", "v")
 	}
+
 	p.acks.wait(t, 6)
 	for i, token := range p.acks.order {
 		if te, ok := errors.AsType[*TopicError](p.acks.err[token]); token != uint64(i) || i > 0 && !(ok && strings.Contains(te.Remedy, "Write")) {
 			t.Errorf("result %d is for token %d: %v", i, token, p.acks.err[token])
 		}
 	}
+
 	if _, ok := errors.AsType[*TopicError](p.produceOrQueue(6, "t", "k", "v")); !ok {
 		t.Error("taken")
 	}

@@ -30,6 +30,7 @@ func TestAddedPartitionIsUsedAtOnce(t *testing.T) {
 			if _, err := k.admin.CreatePartitions(t.Context(), 2, "t"); err != nil {
 				t.Fatal(err)
 			}
+
 			err := publish(2)
 			if transactional && errors.Is(err, errTopicChanged) {
 				r.resume(t, "shard")

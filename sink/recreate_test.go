@@ -19,6 +19,7 @@ func TestRecreatedTopic(t *testing.T) {
 	p.send(0, topic, "k", "old")
 	p.acks.wait(t, 1)
 	k.delete(t, topic)
+
 	// Produce until the client is replaced, as successive sessions would.
 	token := uint64(1)
 	for p.log.count("kafka client replaced") == 0 {
@@ -29,17 +30,20 @@ func TestRecreatedTopic(t *testing.T) {
 			t.Fatalf("token %d: %v", token-1, err)
 		}
 	}
+
 	const n = 10
 	first := token
 	for ; token < first+n; token++ {
 		p.send(token, topic, "k", fmt.Sprint(token))
 	}
+
 	failed := p.acks.wait(t, int(token))
 	for ; first < token; first++ {
 		if failed[first] != nil {
 			t.Errorf("token %d: %v", first, failed[first])
 		}
 	}
+
 	acked := int(token) - len(failed) - 1 // minus the record sent before the deletion
 	if end := k.end(t, topic); int(end) > acked || end < n {
 		t.Errorf("%d records on the new topic, %d acknowledged since", end, acked)
@@ -71,22 +75,26 @@ func TestTopicDeletedUnderLoad(t *testing.T) {
 					time.Sleep(5 * time.Millisecond)
 				}
 			}
+
 			e := p.Acquire()
 			e.Record = router.Record{Topic: topic, Key: fmt.Append(nil, "k", next%keys), Value: fmt.Append(nil, next/keys)}
 			if err := p.Send(t.Context(), e, session, uint64(next)); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if err := p.Flush(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		prefix = session.prefix()
 	}
+
 	<-deleted
 	t.Logf("%d sessions", sessions)
 	if sessions < 2 {
 		t.Fatal("no record failed although its topic was deleted")
 	}
+
 	got := k.read(t, topic, int(k.end(t, topic)))
 	last := make(map[string]int)
 	for _, records := range got {
@@ -102,6 +110,7 @@ func TestTopicDeletedUnderLoad(t *testing.T) {
 			last[string(r.Key)] = max(n, before)
 		}
 	}
+
 	for i := range keys {
 		if key := fmt.Sprint("k", i); last[key] != total/keys-1 {
 			t.Errorf("key %s ends with %d, want %d", key, last[key], total/keys-1)

@@ -53,6 +53,7 @@ func TestRegistryErrorsAreRetried(t *testing.T) {
 				}
 				return failing
 			})
+
 			p := start(t, k, func(c *Config) { c.Schemas.URL, c.UnknownTopicWait = r.URL(), 0 })
 			p.send(0, "orders", "k", "{}")
 			if got := string(k.read(t, "orders", 1)[0][0].Value); got != orderPrefix+"{}" {
@@ -89,6 +90,7 @@ func TestSchemaRefresh(t *testing.T) {
 		}
 		return failing
 	})
+
 	register := func(id int, field string) {
 		r.SeedSchema("orders-value", id, id, sr.Schema{Schema: fmt.Sprintf(`{"required": [%q]}`, field), Type: sr.TypeJSON})
 	}
@@ -109,6 +111,7 @@ func TestSchemaRefresh(t *testing.T) {
 	if err := p.try(4, router.Record{Topic: "orders", Value: []byte(`{"b": 1}`)}); err != nil {
 		t.Fatalf("rejected by an unconfirmed schema: %v", err)
 	}
+
 	records := k.read(t, "orders", 5)[0]
 	for i, want := range []byte{3, 4, 4, 5} {
 		if r := records[i+1]; r.Value[4] != want {
@@ -129,6 +132,7 @@ func TestRegistryFailoverAndCredentials(t *testing.T) {
 		t.Cleanup(s.Close)
 		return "http://" + typed + s.Listener.Addr().String() + "/api"
 	}
+
 	urls := []string{address("key:12/a+b,c@d%#@", "12/a+b,c@d%#", 503), address("key:a%2Fb@", "a/b", 404), address("", "a/b", 200)}
 	if err := openRegistry(t, Schemas{URL: strings.Join(urls, ", "), Subject: "shop.{topic}"}).check(t, "orders"); err != nil {
 		t.Fatal(err)
@@ -145,6 +149,7 @@ func TestRegistryHeaders(t *testing.T) {
 		fmt.Fprint(w, schemaResponse)
 	}))
 	defer s.Close()
+
 	cfg := Schemas{URL: s.URL, Token: Secret{value: "token"}}
 	if err := openRegistry(t, cfg).check(t, "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_HEADERS") {
 		t.Errorf("without headers: %v", err)
@@ -166,6 +171,7 @@ func TestRegistryMutualTLSAndToken(t *testing.T) {
 	if err = errors.Join(err, readErr); err != nil {
 		t.Fatal(err)
 	}
+
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") != "Bearer rotated" {
 			http.Error(w, r.Header.Get("Authorization"), http.StatusUnauthorized)
@@ -173,6 +179,7 @@ func TestRegistryMutualTLSAndToken(t *testing.T) {
 		}
 		fmt.Fprint(w, schemaResponse)
 	}))
+
 	s.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: x509.NewCertPool()}
 	s.TLS.ClientCAs.AppendCertsFromPEM(root)
 	s.StartTLS()
@@ -182,6 +189,7 @@ func TestRegistryMutualTLSAndToken(t *testing.T) {
 	if err := openRegistry(t, Schemas{URL: s.URL}).check(t, "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_CA_FILE") {
 		t.Errorf("unknown CA: %v", err)
 	}
+
 	token := Secret{value: "expired", path: filepath.Join(t.TempDir(), "token")}
 	r := openRegistry(t, Schemas{URL: s.URL, CAFile: ca.File, CertFile: client.CertFile, KeyFile: client.KeyFile, Token: token})
 	if err := fmt.Sprint(r.check(t, "t")); !strings.Contains(err, "HTTP 401") || strings.Contains(err, "expired") {
@@ -198,6 +206,7 @@ func TestSchemaDraftsAndReferences(t *testing.T) {
 	ref := func(name, subject string) []sr.SchemaReference {
 		return []sr.SchemaReference{{Name: name, Subject: subject, Version: 1}}
 	}
+
 	fake.SeedSchema("amount", 1, 20, sr.Schema{Type: sr.TypeJSON, Schema: `{"type": "number"}`})
 	fake.SeedSchema("money", 1, 21, sr.Schema{Type: sr.TypeJSON, Schema: `{"$ref": "amount.json"}`, References: ref("amount.json", "amount")})
 	r := openRegistry(t, Schemas{URL: fake.URL(), Check: true})
@@ -217,6 +226,7 @@ func TestSchemaDraftsAndReferences(t *testing.T) {
 			t.Errorf("%s does not accept exactly the number", root.Schema)
 		}
 	}
+
 	for _, root := range []sr.Schema{
 		{Schema: `{"$ref": "a.json"}`, References: ref("a.json", "missing")},
 		{Schema: `{"$ref": "` + fake.URL() + `/subjects/amount/versions/1/schema"}`}, // not a registered reference

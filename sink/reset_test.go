@@ -32,6 +32,7 @@ func TestAbandonedRequestIsDiscarded(t *testing.T) {
 		sendUntilEndOfInput(t, broker, os.Getenv(envSenderCA))
 		return
 	}
+
 	t.Parallel()
 	for _, c := range []struct{ secure, killed bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
 		t.Run(fmt.Sprintf("tls=%v,killed=%v", c.secure, c.killed), func(t *testing.T) {
@@ -40,16 +41,19 @@ func TestAbandonedRequestIsDiscarded(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer listener.Close()
+
 			caFile := ""
 			if c.secure {
 				listener, caFile = withTLS(t, listener)
 			}
+
 			sender := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestAbandonedRequestIsDiscarded$")
 			sender.Env = append(os.Environ(), envSenderBroker+"="+listener.Addr().String(), envSenderCA+"="+caFile)
 			input, err := sender.StdinPipe()
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var output []byte
 			exited := make(chan error, 1)
 			go func() {
@@ -58,6 +62,7 @@ func TestAbandonedRequestIsDiscarded(t *testing.T) {
 				listener.Close() // ends Accept if the sender has failed
 				exited <- err
 			}()
+
 			conn, err := listener.Accept()
 			if err != nil {
 				err = errors.Join(err, <-exited)
@@ -70,6 +75,7 @@ func TestAbandonedRequestIsDiscarded(t *testing.T) {
 			if c.killed {
 				fmt.Fprint(input, "kill")
 			}
+
 			input.Close()
 			if err := <-exited; (err != nil) != c.killed {
 				t.Fatalf("the sender ended with %v:\n%s", err, output)
@@ -103,11 +109,13 @@ func sendUntilEndOfInput(t *testing.T, broker, caFile string) {
 		t.Fatal(err)
 	}
 	defer p.Close(t.Context())
+
 	conn, err := p.dial(t.Context(), "tcp", broker)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	go conn.Write(make([]byte, 64<<20))
 	input, err := io.ReadAll(os.Stdin)
 	if err != nil {
@@ -129,6 +137,7 @@ func TestOrderlyCloseLosesNothing(t *testing.T) {
 	for i := range records {
 		p.send(uint64(i), topic, fmt.Sprint(i), strings.Repeat("v", 10_000))
 	}
+
 	p.Close(t.Context())
 	if failed := p.acks.wait(t, records); len(failed) > 0 || k.end(t, topic) != records {
 		t.Errorf("%d of %d records were written; failures: %v", k.end(t, topic), records, failed)

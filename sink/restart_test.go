@@ -28,6 +28,7 @@ func TestBrokerIsStoppedAndStarted(t *testing.T) {
 			}
 		}
 	}
+
 	send(0, stop)
 	k.fake.Close() // some records are still in flight
 	send(stop, perKey)
@@ -35,21 +36,25 @@ func TestBrokerIsStoppedAndStarted(t *testing.T) {
 	if p.Connected() {
 		t.Error("connected")
 	}
+
 	again, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.DataDir(dir), kfake.Ports(port))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(again.Close)
+
 	began := time.Now()
 	if failed := p.acks.wait(t, keys*perKey); len(failed) > 0 {
 		t.Fatalf("failed: %v", failed)
 	}
+
 	t.Logf("all acknowledged %v after the broker was back", time.Since(began).Round(time.Millisecond))
 	checkOrder(t, k.read(t, "t", keys*perKey), keys, perKey)
 	if n := k.end(t, "t"); n != keys*perKey {
 		t.Errorf("%d records on the topic, want %d", n, keys*perKey)
 	}
 	p.log.await(t, "kafka reachable again")
+
 	for _, msg := range []string{"kafka unreachable", "kafka reachable again"} {
 		if n := p.log.count(msg); n != 1 {
 			t.Errorf("%q was logged %d times", msg, n)
@@ -67,17 +72,20 @@ func TestBrokerUnavailableAtStartup(t *testing.T) {
 	k.fake.Close()
 	p := start(t, k, nil)
 	p.log.await(t, "kafka unreachable")
+
 	e := p.Acquire()
 	e.Record.Topic = "t"
 	if err := p.Produce(e, p.acks, 0); !errors.Is(err, ErrPending) {
 		t.Fatalf("got %v", err)
 	}
+
 	p.Release(e)
 	again, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.Ports(port))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(again.Close)
+
 	p.send(0, "t", "k", "v")
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
 		t.Fatal(failed)

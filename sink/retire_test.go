@@ -47,6 +47,7 @@ func TestClientForgetsATopicThatIsGone(t *testing.T) {
 			if err := errors.Join(publish("kept"), publish("gone")); err != nil {
 				t.Fatal(err)
 			}
+
 			first := r.client.Load()
 			c.remove(t, k)
 			first.ForceMetadataRefresh()

@@ -80,6 +80,7 @@ func TestRetryDuringSchemaLookup(t *testing.T) {
 		if !strings.Contains(req.URL.Path, "/avro-value/") {
 			return false
 		}
+
 		n := lookups.Add(1)
 		if n > 2 {
 			return false

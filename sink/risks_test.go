@@ -26,10 +26,12 @@ func TestTopicIsCreatedOnceWithItsConfig(t *testing.T) {
 			c.TopicConfig = TopicConfig{{"retention.ms", "86400000"}, {"cleanup.policy", "compact,delete"}}
 		}))
 	}
+
 	var all sync.WaitGroup
 	for i, p := range relays {
 		all.Go(func() { p.send(0, topic, fmt.Sprint(i), "v") })
 	}
+
 	all.Wait()
 	created := 0
 	for _, p := range relays {
@@ -44,10 +46,12 @@ func TestTopicIsCreatedOnceWithItsConfig(t *testing.T) {
 	if created != 1 {
 		t.Errorf("created %d times", created)
 	}
+
 	configs, err := k.admin.DescribeTopicConfigs(t.Context(), topic)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	got := map[string]string{}
 	for _, c := range configs[0].Configs {
 		got[c.Key] = c.MaybeValue()
@@ -63,6 +67,7 @@ func TestBrokerRejectsTopicConfig(t *testing.T) {
 	if k.fake != nil { // kfake accepts any configuration
 		k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.InvalidConfig, Count: -1})
 	}
+
 	p := start(t, k, func(c *Config) {
 		c.TopicConfig = TopicConfig{{"no.such.setting", "1"}}
 		c.UnknownTopicWait = 200 * time.Millisecond
@@ -108,11 +113,13 @@ func TestLowMinInSyncWarning(t *testing.T) {
 	for _, topic := range []string{"a", "b"} {
 		k.create(t, topic, 1, map[string]string{"min.insync.replicas": "1"})
 	}
+
 	p = start(t, k, nil)
 	p.send(0, "a", "k", "v")
 	p.send(1, "b", "k", "v")
 	p.refresh("a")
 	p.expectRisk(lowMinInSync, 2, 2)
+
 	k.set(t, "a", "min.insync.replicas", "2")
 	p.refresh("a")
 	p.expectRisk(lowMinInSync, 2, 1)
@@ -129,6 +136,7 @@ func TestLowMessageLimitWarning(t *testing.T) {
 	p.send(0, topic, "k", "v")
 	p.refresh(topic)
 	p.expectRisk(lowMessageLimit, 1, 1)
+
 	k.set(t, topic, "max.message.bytes", "2000000")
 	p.refresh(topic)
 	p.expectRisk(lowMessageLimit, 1, 0)
@@ -149,11 +157,13 @@ func TestTimestampPastRetentionWarning(t *testing.T) {
 		token++
 		p.acks.wait(t, int(token))
 	}
+
 	send(59 * time.Minute)
 	p.expectRisk(pastRetention, 0, 0)
 	send(61 * time.Minute)
 	send(61 * time.Minute)
 	p.expectRisk(pastRetention, 1, 1)
+
 	for i, fix := range []struct{ name, value string }{{"retention.ms", "-1"}, {"message.timestamp.type", "LogAppendTime"}, {"cleanup.policy", "compact"}} {
 		k.set(t, topic, fix.name, fix.value)
 		p.refresh(topic)
@@ -177,14 +187,17 @@ func TestPartitionCountWarning(t *testing.T) {
 	if _, err := k.admin.UpdatePartitions(t.Context(), 6, topic); err != nil {
 		t.Fatal(err)
 	}
+
 	for deadline := time.Now().Add(waitTimeout); p.topics.countRisk(partitionsChanged) == 0 && time.Now().Before(deadline); {
 		p.refresh(topic) // new partitions take a moment to propagate
 	}
+
 	p.refresh(topic)
 	p.expectRisk(partitionsChanged, 1, 1)
 	if !strings.Contains(p.log.String(), "before=2 now=6") {
 		t.Errorf("said:\n%s", p.log)
 	}
+
 	p.send(1, topic, "k", "v")
 	if failed := p.acks.wait(t, 2); len(failed) > 0 {
 		t.Error(failed)
@@ -201,6 +214,7 @@ func TestRecreatedTopicHasNoPartitionWarning(t *testing.T) {
 	if _, err := k.admin.DeleteTopic(t.Context(), "t"); err != nil {
 		t.Fatal(err)
 	}
+
 	k.create(t, "t", 6, nil)
 	p.topics.refreshAll()
 	p.log.await(t, "kafka client replaced")

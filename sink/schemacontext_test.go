@@ -18,12 +18,15 @@ func contextRegistry(t *testing.T) string {
 	enum := func(name, symbols string) sr.Schema {
 		return sr.Schema{Schema: fmt.Sprintf(`{"type": "enum", "name": %q, "symbols": [%s]}`, name, symbols)}
 	}
+
 	ref := func(name, subject string, version int) []sr.SchemaReference {
 		return []sr.SchemaReference{{Name: name, Subject: subject, Version: version}}
 	}
+
 	order := sr.SubjectSchema{Subject: ":.shop:orders-value", ID: 7, Schema: sr.Schema{
 		Schema:     `{"type": "record", "name": "Order", "fields": [{"name": "status", "type": "Status"}, {"name": "price", "type": "Price"}]}`,
 		References: append(ref("Status", "status", 1), ref("Price", ":.common:price", 1)...)}}
+
 	responses := map[string]sr.SubjectSchema{
 		"/subjects/:.shop:orders-value/versions/latest": order,
 		"/subjects/orders-value/versions/latest":        order, // found by a search of all contexts
@@ -42,11 +45,13 @@ func contextRegistry(t *testing.T) string {
 		"/subjects/:.shop:n/versions/1 deleted":       {Schema: sr.Schema{Type: sr.TypeJSON, Schema: `{"type": "number"}`}},
 		"/subjects/n/versions/1 deleted":              {Schema: sr.Schema{Type: sr.TypeJSON, Schema: `{"type": "string"}`}},
 	}
+
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		key := strings.TrimSpace(r.URL.Path + " " + r.FormValue("subject"))
 		if r.FormValue("deleted") == "true" {
 			key += " deleted"
 		}
+
 		response, ok := responses[key]
 		if !ok {
 			http.Error(w, `{"error_code": 40401}`, http.StatusNotFound)
@@ -77,6 +82,7 @@ func TestReferencesAndIDsBelongToTheSubjectsContext(t *testing.T) {
 	if err != nil || s.reason != nil || s.validate([]byte(`1`)) != nil {
 		t.Errorf("JSON Schema: %+v, %v; want a schema that accepts a number", s, err)
 	}
+
 	encode, err := r.EncoderByID(t.Context(), 7, "")
 	if err != nil {
 		t.Fatal(err)

@@ -53,6 +53,7 @@ func TestValuesUseWireFormat(t *testing.T) {
 			if c.value == "-" {
 				rec.Value = nil
 			}
+
 			before := k.end(t, c.topic)
 			err := p.try(uint64(token), rec)
 			reason, checked := strings.CutPrefix(c.reason, "check: ")
@@ -67,9 +68,11 @@ func TestValuesUseWireFormat(t *testing.T) {
 				t.Errorf("%s %q, check %v: %v", c.topic, c.value, check, err)
 				continue
 			}
+
 			for k.end(t, c.topic) == before {
 				time.Sleep(time.Millisecond)
 			}
+
 			records := k.read(t, c.topic, int(before)+1)[0]
 			got := "-"
 			if last := records[len(records)-1]; last.Value != nil {
@@ -89,6 +92,7 @@ func TestRetryUsesNewSchemaAtOnce(t *testing.T) {
 	if err := p.try(0, router.Record{Topic: "avro", Value: []byte("1")}); Classify(err) != Row {
 		t.Fatalf("a number for a string schema: error %v, want a row error", err)
 	}
+
 	r.SeedSchema("avro-value", 2, 10, sr.Schema{Schema: `"long"`, Type: sr.TypeAvro})
 	p.Revalidate()
 	if err := p.try(1, router.Record{Topic: "avro", Value: []byte("1")}); err != nil {
@@ -113,12 +117,14 @@ func TestRegistryOutage(t *testing.T) {
 			return true
 		}
 	})
+
 	p := start(t, k, func(c *Config) { c.Schemas.URL = r.URL() })
 	e := p.Acquire()
 	e.Record = router.Record{Topic: "orders", Value: []byte("{}")}
 	if err := p.Produce(e, p.acks, 0); !errors.Is(err, ErrPending) {
 		t.Fatalf("error %v, want %v", err, ErrPending)
 	}
+
 	p.Release(e)
 	close(away)
 	if err := p.try(1, router.Record{Topic: "orders", Value: []byte("{}")}); err != nil {

@@ -19,6 +19,7 @@ func TestBatchSizeMatchesKgo(t *testing.T) {
 	k := startFake(t)
 	topic := name(t, "sizes")
 	k.create(t, topic, 1, map[string]string{"max.message.bytes": "10000000"})
+
 	headers := func(n int) []router.Header {
 		h := make([]router.Header, n)
 		for i := range h {
@@ -26,6 +27,7 @@ func TestBatchSizeMatchesKgo(t *testing.T) {
 		}
 		return h
 	}
+
 	for _, rec := range []router.Record{
 		{Value: make([]byte, 500)},
 		{Key: []byte{}, Value: make([]byte, 500)},

@@ -34,6 +34,7 @@ func TestSubjectStrategiesAndVersions(t *testing.T) {
 	r.SeedSchema("proto", 1, 5, sr.Schema{Type: sr.TypeProtobuf, Schema: `syntax = "proto3"; message Created {} message Paid { int32 n = 1; }`})
 	r.SeedSchema("union", 1, 6, sr.Schema{Schema: `["Old", "shop.Paid"]`,
 		References: []sr.SchemaReference{{Name: "Old", Subject: "t-value", Version: 1}, {Name: "shop.Paid", Subject: "shop.Paid", Version: 1}}})
+
 	for _, c := range []struct {
 		cfg           Schemas
 		eventType     string
@@ -77,6 +78,7 @@ func TestRecordNameQueuedDuringLookup(t *testing.T) {
 	queued := make(chan struct{})
 	block := sync.OnceFunc(func() { close(started); <-queued })
 	r.Intercept(func(http.ResponseWriter, *http.Request) bool { block(); return false })
+
 	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Subject: "{record}"} })
 	for token, name := range []string{"A", "B", "A"} {
 		e := p.Acquire()
@@ -86,6 +88,7 @@ func TestRecordNameQueuedDuringLookup(t *testing.T) {
 		}
 		<-started
 	}
+
 	close(queued)
 	for i, record := range k.read(t, "t", 3)[0] {
 		if want := []byte{1, 2, 1}[i]; record.Value[4] != want {

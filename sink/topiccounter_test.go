@@ -20,9 +20,11 @@ func TestProducerCountsItsTopics(t *testing.T) {
 			t.Errorf("%d topics with %d partitions, want %d with %d", topics, partitions, wantTopics, wantPartitions)
 		}
 	}
+
 	k := startFake(t)
 	k.create(t, "wide", 12, nil)
 	t.Cleanup(func() { check(0, 0) }) // runs after the producer has stopped
+
 	r := start(t, k, func(c *Config) { c.TopicCounter = &totals })
 	for i, topic := range []string{"wide", "created", "wide"} {
 		r.Revalidate() // repeats the lookup

@@ -24,6 +24,7 @@ func TestTopicIsCreatedWithTheBrokersDefaults(t *testing.T) {
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
 		t.Fatal(failed)
 	}
+
 	topics, err := k.admin.ListTopics(t.Context(), topic)
 	if err != nil {
 		t.Fatal(err)
@@ -78,9 +79,11 @@ func TestMissingTopicTimesOutAndRecovers(t *testing.T) {
 	if waited := time.Since(began); waited < 300*time.Millisecond {
 		t.Errorf("failed after %v", waited)
 	}
+
 	k.create(t, topic, 1, nil)
 	// A background lookup detects the new topic.
 	p.log.await(t, "topic can be written to again")
+
 	p.send(0, topic, "k", "v")
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
 		t.Fatal(failed)
@@ -110,6 +113,7 @@ func TestInvalidTopicNameIsARowError(t *testing.T) {
 	if k.fake != nil { // kfake accepts any name
 		k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: "not a topic", Err: kerr.InvalidTopicException, Count: -1})
 	}
+
 	p := start(t, k, nil)
 	err := p.try(0, router.Record{Topic: "not a topic", Key: []byte("k")})
 	if row, ok := errors.AsType[*RowError](err); !ok || row.Reason != InvalidTopic {
@@ -129,6 +133,7 @@ func TestWriteToTopicNotAllowed(t *testing.T) {
 	denied := k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})
 	token := uint64(0)
 	began := time.Now()
+
 	var err error
 	for {
 		if err = p.try(token, router.Record{Topic: "t", Key: []byte("k")}); err != nil {
@@ -139,6 +144,7 @@ func TestWriteToTopicNotAllowed(t *testing.T) {
 			t.Fatalf("ack: %v", failed[token-1])
 		}
 	}
+
 	te, ok := errors.AsType[*TopicError](err)
 	if !ok || !strings.Contains(te.Remedy, "Write") {
 		t.Fatalf("got %v", err)
@@ -176,6 +182,7 @@ func TestTopicsLimitIsChanged(t *testing.T) {
 	if _, ok := errors.AsType[*RowError](p.try(0, rec)); !ok {
 		t.Fatal("taken")
 	}
+
 	k.setLimit(t, topic, 50000)
 	p.expireInfo(topic)
 	if err := p.try(0, rec); err != nil {
@@ -184,6 +191,7 @@ func TestTopicsLimitIsChanged(t *testing.T) {
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
 		t.Fatalf("limit raised: %v", failed)
 	}
+
 	k.setLimit(t, topic, 5000)
 	// Produce still has the old limit cached, so only the broker rejects the record.
 	if err := p.try(1, rec); err != nil {
@@ -213,6 +221,7 @@ func TestRefreshNoticesAChangeWhileRecordsFlow(t *testing.T) {
 	p.acks.wait(t, 2)
 	k.setLimit(t, "t", 5000)
 	p.topics.refreshAll()
+
 	token := uint64(2)
 	for ; p.log.count("kafka client replaced") == 0; token++ {
 		p.send(token, "other", "k", "v")
@@ -223,6 +232,7 @@ func TestRefreshNoticesAChangeWhileRecordsFlow(t *testing.T) {
 	if limit := p.topics.batchLimit("t"); limit != 5000 {
 		t.Errorf("limit %d", limit)
 	}
+
 	// Both clients start at sequence 0. The broker must not take the new batch for a duplicate.
 	p.send(token, "t", "k", "v")
 	p.acks.wait(t, int(token)+1)
@@ -240,12 +250,14 @@ func TestInvalidCredentialsStopRun(t *testing.T) {
 		resp.ErrorCode = kerr.SaslAuthenticationFailed.Code
 		return resp, nil, true
 	})
+
 	cfg := Config{Brokers: k.brokers, ClientID: "x", Compression: "none", MaxMessageBytes: 1 << 20, TopicPartitions: -1, TopicReplicationFactor: -1,
 		TransactionalID: "x", TransactionInterval: time.Second}
 	p, err := New(cfg, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	err = p.Run(ctx)

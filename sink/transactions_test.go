@@ -75,16 +75,19 @@ func (k *kafka) committed(t testing.TB, topic string) (values []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	var left int64
 	next := map[int32]int64{}
 	for _, p := range ends[topic] {
 		left += p.Offset
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for read := int64(0); read < left; {
@@ -92,6 +95,7 @@ func (k *kafka) committed(t testing.TB, topic string) (values []string) {
 		if ctx.Err() != nil {
 			t.Fatalf("topic %s cannot be read to its end", topic)
 		}
+
 		fetches.EachRecord(func(r *kgo.Record) {
 			read += r.Offset + 1 - next[r.Partition]
 			next[r.Partition] = r.Offset + 1
@@ -112,16 +116,19 @@ func TestTransactionIncludesCheckpoint(t *testing.T) {
 	if s := r.resume(t, shard); s.Timeline != 0 {
 		t.Errorf("there is a position before the first event: %+v", s)
 	}
+
 	to := &saver{acks: newAcks()}
 	const n = 500
 	for token := range uint64(n) {
 		r.produceFor(t, to, token+1, topic)
 	}
+
 	r.Hurry()
 	to.wait(t, n)
 	if got := k.committed(t, topic); len(got) != n {
 		t.Errorf("%d events are committed, want %d", len(got), n)
 	}
+
 	s := r.resume(t, shard)
 	if s.Position.XID != n || len(s.Unsettled) != 1 || s.Unsettled[0].Row.RowID != n {
 		t.Errorf("saved is %+v, want the position %d", s, n)
@@ -147,6 +154,7 @@ func TestFencedProducerCommitsNothing(t *testing.T) {
 	if s := young.resume(t, shard); s.Position.XID != 1 {
 		t.Errorf("the successor resumes from %+v, want 1", s)
 	}
+
 	b := &saver{acks: newAcks()}
 	young.produceFor(t, b, 2, topic)
 	young.Hurry()
@@ -174,14 +182,17 @@ func TestRejectedRecordStopsEverything(t *testing.T) {
 	r.Hurry()
 	to.wait(t, 1)
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: topic, Err: kerr.InvalidRecord, Count: 1})
+
 	for token := uint64(2); token < 10; token++ {
 		r.produceFor(t, to, token, topic)
 	}
+
 	r.Hurry()
 	to.wait(t, 9)
 	if err := to.result(2); Classify(err) != Row {
 		t.Errorf("the session got %v, which is not the record's own error", err)
 	}
+
 	r.produceFor(t, to, 10, topic)
 	to.wait(t, 10)
 	if to.result(10) == nil {
@@ -210,6 +221,7 @@ func TestResumeResolvesUnknownCommit(t *testing.T) {
 	if err := to.result(1); err == nil || Classify(err) != Session {
 		t.Errorf("got %v", err)
 	}
+
 	s := r.resume(t, shard)
 	if got := k.committed(t, topic); (len(got) == 1) != (s.Position.XID == 1) {
 		t.Errorf("committed is %v, and the position %+v", got, s)
@@ -229,6 +241,7 @@ func TestIdleCheckpoint(t *testing.T) {
 	r.Hurry()
 	to.wait(t, 1)
 	to.settled.Store(true)
+
 	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(10 * time.Millisecond) {
 		value, err := readCheckpoint(t.Context(), k.client, "test-"+shard)
 		if err != nil {
@@ -271,14 +284,17 @@ func TestLastCheckpointIsFound(t *testing.T) {
 	if err := open.ProduceSync(t.Context(), &kgo.Record{Topic: checkpointTopic, Key: []byte("open")}).FirstErr(); err != nil {
 		t.Fatal(err)
 	}
+
 	r.produceFor(t, a, 1, topic)
 	r.Hurry()
 	a.wait(t, 1)
+
 	for token := uint64(1); token <= 30; token++ {
 		neighbour.produceFor(t, b, token, topic)
 		neighbour.Hurry()
 		b.wait(t, int(token))
 	}
+
 	if s := r.resume(t, mine); s.Position.XID != 1 {
 		t.Errorf("the position is %+v, want 1", s)
 	}
@@ -301,6 +317,7 @@ func TestCheckpointSearchBounds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var records []*kgo.Record
 	for _, value := range [][]byte{large, []byte("own"), []byte("successor")} {
 		r := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: value}
@@ -309,6 +326,7 @@ func TestCheckpointSearchBounds(t *testing.T) {
 		}
 		records = append(records, r)
 	}
+
 	for _, last := range records {
 		got, err := scanCheckpoints(t.Context(), k.client.Broker(int(leader)), id, key, records[0].Offset, last.Offset+1, last.Offset+1)
 		if err != nil || !bytes.Equal(got, last.Value) {
@@ -329,10 +347,12 @@ func TestCheckpointSearchFollowsMarker(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	err = errors.Join(client.BeginTransaction(), client.ProduceSync(t.Context(), aborted).FirstErr(), client.EndTransaction(t.Context(), kgo.TryAbort))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	leader, id, err := checkpointLeader(t.Context(), k.admin)
 	if err != nil {
 		t.Fatal(err)

@@ -21,15 +21,18 @@ func TestAges(t *testing.T) {
 	if a.oldest() != 0 {
 		t.Error("nothing is outstanding")
 	}
+
 	slot := a.add()
 	for range 3 * ageSlots {
 		now = now.Add(ageInterval)
 		a.tick(now)
 		a.add()
 	}
+
 	if got := a.oldest(); got < time.Hour || got > time.Hour+time.Minute {
 		t.Errorf("oldest: %v", got)
 	}
+
 	a.remove(slot)
 	if got := a.oldest(); got >= time.Hour {
 		t.Errorf("oldest: %v after the oldest is gone", got)
@@ -51,11 +54,13 @@ func TestMissingAcksAreLoggedOnce(t *testing.T) {
 		if s := log.String(); s != "" {
 			t.Errorf("nothing was outstanding: %s", s)
 		}
+
 		slot := p.ages.add()
 		for range 10 {
 			time.Sleep(time.Second)
 			p.ages.remove(p.ages.add()) // other records are acknowledged meanwhile
 		}
+
 		time.Sleep(time.Minute)
 		if n := log.count("kafka is not acknowledging records"); n != 1 {
 			t.Errorf("logged %d times", n)
@@ -63,11 +68,13 @@ func TestMissingAcksAreLoggedOnce(t *testing.T) {
 		if n := log.count("kafka acknowledges again"); n != 0 {
 			t.Error("recovery was logged too early")
 		}
+
 		p.ages.remove(slot)
 		time.Sleep(time.Minute)
 		if n := log.count("kafka acknowledges again"); n != 1 {
 			t.Errorf("logged %d times that it is over", n)
 		}
+
 		cancel()
 		if err := <-done; err != nil {
 			t.Error(err)
@@ -82,6 +89,7 @@ func TestClientLog(t *testing.T) {
 	if l.Level() != kgo.LogLevelInfo { // the level at which kgo reports a failed batch
 		t.Errorf("level %v", l.Level())
 	}
+
 	for range 100 {
 		l.Log(kgo.LogLevelWarn, "unable to open connection to broker", "err", "refused")
 		l.Log(kgo.LogLevelError, "unable to request api versions", "err", "refused")
@@ -92,6 +100,7 @@ func TestClientLog(t *testing.T) {
 	if !l.shouldWarn("x", time.Now()) || l.shouldWarn("x", time.Now()) || !l.shouldWarn("x", time.Now().Add(2*time.Minute)) {
 		t.Error("warnings are not limited to one a minute")
 	}
+
 	debug := newClientLog(slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})), newFailureStats(nil), func(string, []any) {})
 	if debug.Level() != kgo.LogLevelInfo {
 		t.Errorf("level %v", debug.Level())
@@ -104,10 +113,12 @@ func TestMetrics(t *testing.T) {
 	p.send(0, "t", "k", "v")
 	p.acks.wait(t, 1)
 	eventually(t, "the Acker has returned", func() bool { return p.Outstanding() == 0 })
+
 	families, err := p.reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	got := make(map[string]float64)
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
@@ -118,6 +129,7 @@ func TestMetrics(t *testing.T) {
 			got[f.GetName()+labels] = m.GetCounter().GetValue() + m.GetGauge().GetValue() + float64(m.GetHistogram().GetSampleCount())
 		}
 	}
+
 	for name, want := range map[string]float64{
 		"walrelay_sink_records_produced_total":           1,
 		"walrelay_sink_records_acknowledged_total":       1,
@@ -132,9 +144,11 @@ func TestMetrics(t *testing.T) {
 			t.Errorf("%s is %v (there: %v), want %v", name, v, ok, want)
 		}
 	}
+
 	if got["walrelay_sink_record_bytes_total"] < 2 {
 		t.Errorf("bytes: %v", got["walrelay_sink_record_bytes_total"])
 	}
+
 	kgos := 0
 	for name := range got {
 		if strings.HasPrefix(name, "walrelay_kafka_") {
@@ -144,6 +158,7 @@ func TestMetrics(t *testing.T) {
 	if kgos < 10 {
 		t.Errorf("%d metrics of kgo's", kgos)
 	}
+
 	// Close unregisters the metrics.
 	reg := prometheus.NewRegistry()
 	for range 2 {
@@ -154,6 +169,7 @@ func TestMetrics(t *testing.T) {
 		}
 		q.Close(t.Context())
 	}
+
 	if left, err := reg.Gather(); err != nil || len(left) > 0 {
 		t.Errorf("still registered: %v %v", left, err)
 	}
@@ -170,6 +186,7 @@ func TestStalledClientIsReplaced(t *testing.T) {
 		t.Fatalf("got %v", err)
 	}
 	p.log.await(t, "kafka client replaced")
+
 	p.send(1, "t", "k", "taken")
 	p.Hurry()
 	if failed := p.acks.wait(t, 2); failed[1] != nil {

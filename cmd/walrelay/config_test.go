@@ -39,6 +39,7 @@ func TestConfigSearch(t *testing.T) {
 		if got := listedName.FindAllString(stdout, -1); code != exitOK || !slices.Equal(got, want) {
 			t.Errorf("%s: exit code %d and %q, want %q\n%s", search, code, got, want, stderr)
 		}
+
 		var listed []struct{ Name string }
 		_, stdout, _ = call(t, nil, append(args, "--json")...)
 		if err := json.Unmarshal([]byte(stdout), &listed); err != nil || len(listed) != len(want) || listed[0].Name != want[0] {

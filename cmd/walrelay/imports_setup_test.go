@@ -20,6 +20,7 @@ func TestOnlySetupBuildsAnOutbox(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for node := range ast.Preorder(file) {
 				switch {
 				case !buildsOutbox(node):

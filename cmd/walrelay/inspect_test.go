@@ -35,6 +35,7 @@ func TestInspect(t *testing.T) {
 	if code != exitOK || stderr != "" {
 		t.Fatalf("exit code %d, stderr %s", code, stderr)
 	}
+
 	for _, want := range []string{
 		"public.mail_outbox", "cannot be published: no payload column", "sent_at         published at",
 		"5     sent_at=NULL", "OUTBOX_COLUMN_EVENT_TYPE=kind\n", "#RELAY_EXISTING_ROWS=skip\n",
@@ -43,9 +44,11 @@ func TestInspect(t *testing.T) {
 			t.Errorf("missing %q:\n%s", want, stdout)
 		}
 	}
+
 	if n := strings.Count(stdout, "\nvalue "); n != 3 {
 		t.Errorf("%d records, want 3:\n%s", n, stdout)
 	}
+
 	for line := range strings.Lines(stdout) {
 		statement := strings.HasSuffix(line, ";\n") // SQL is not wrapped
 		if utf8.RuneCountInString(strings.TrimSuffix(line, "\n")) > printer.Screen && !statement || strings.Contains(line, "\x1b") {
@@ -65,6 +68,7 @@ func TestInspect(t *testing.T) {
 		Settings []struct{ Name, Value string }
 		Records  []struct{ Topic, Key string }
 	}
+
 	err := json.Unmarshal([]byte(stdout), &report)
 	if err != nil || code != exitOK || report.Table != "public.shop_outbox" || len(report.Records) != 3 || report.Records[0].Key != "1" {
 		t.Errorf("--json: exit code %d, error %v, stderr %s, report %+v", code, err, stderr, report)
@@ -77,6 +81,7 @@ func TestInspect(t *testing.T) {
 			t.Errorf("%v: exit code %d, stdout %q, stderr %q", args, code, stdout, stderr)
 		}
 	}
+
 	if after := db.Text(t, "SELECT count(*) FROM pg_class"); after != before {
 		t.Errorf("inspect changed the number of relations from %s to %s", before, after)
 	}
@@ -88,6 +93,7 @@ func TestPreviewShowsTheRecordsOfEnv(t *testing.T) {
 	db.Exec(t, `CREATE TABLE like_debezium (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, type text, payload jsonb, trace_parent text);
 		INSERT INTO like_debezium VALUES (gen_random_uuid(), 'Order', '1', 'Paid', '{}', 'x');
 		CREATE TABLE untyped (id bigserial PRIMARY KEY, payload jsonb, published_at timestamptz); INSERT INTO untyped (payload) VALUES ('{}')`)
+
 	t.Setenv("ROUTER_SERVICE", "shop")
 	for table, want := range map[string][]string{
 		"like_debezium": {"topic    shop.order.paid\n", "headers  event_id="},
@@ -109,6 +115,7 @@ func TestInspectOmitsAdviceThatWasFollowed(t *testing.T) {
 		INSERT INTO outbox (topic, payload) VALUES ('orders', '{}');
 		CREATE FUNCTION wake() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_notify(NEW.topic, NULL); RETURN NULL; END';
 		CREATE TRIGGER wake AFTER INSERT ON outbox FOR EACH ROW EXECUTE FUNCTION wake()`)
+
 	report := func(t *testing.T) string {
 		code, stdout, stderr := runInspect(t, db, "outbox")
 		if code != exitOK {

@@ -25,6 +25,7 @@ func call(t *testing.T, env map[string]string, args ...string) (code int, stdout
 	for _, s := range config.Settings() {
 		unset(t, s.Name)
 	}
+
 	for name, value := range env {
 		t.Setenv(name, value)
 	}
@@ -146,10 +147,12 @@ func TestHealthcheckEndpoints(t *testing.T) {
 		_, _ = w.Write([]byte("ok\n"))
 	}))
 	defer server.Close()
+
 	_, port, err := net.SplitHostPort(server.Listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// A wildcard address is reached over loopback, and proxy settings are ignored.
 	env := map[string]string{"HTTP_ADDR": ":" + port, "HTTP_PROXY": "http://127.0.0.1:1"}
 	if code, stdout, stderr := call(t, env, "healthcheck"); code != exitOK || stdout != "ok\n" {

@@ -20,6 +20,7 @@ func TestStatusRequestsAndAppliesItsView(t *testing.T) {
 		fmt.Fprint(w, `{"pipeline": "z.outbox", "pid": 1, "ready": true, "phase": "standby", "led": false}]}`)
 	}))
 	defer relay.Close()
+
 	for _, c := range []struct {
 		args, query string
 		listed      int

@@ -20,12 +20,14 @@ func TestSQLHasOneOwner(t *testing.T) {
 			`(FROM|INTO|UPDATE|JOIN) \S*walrelay_state|'walrelay_state'|\b(until_lsn|pause_asked|paused_at)\b|\bshard (=|<|IN) |WHERE outbox =`),
 		"internal/store/deadletter": regexp.MustCompile(`\bletter_[a-z]`),
 	}
+
 	found := make(map[string]bool)
 	for _, p := range listPackages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "walrelay/")
 		if name == "migrations" || strings.HasPrefix(name, "test/") {
 			continue
 		}
+
 		for position, text := range stringLiterals(t, p) {
 			for owner, pattern := range owners {
 				switch match := pattern.FindString(text); {
@@ -38,6 +40,7 @@ func TestSQLHasOneOwner(t *testing.T) {
 			}
 		}
 	}
+
 	for owner, pattern := range owners {
 		if !found[owner] {
 			t.Errorf("nothing in %s matches %s: update the pattern", owner, pattern)

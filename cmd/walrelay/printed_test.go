@@ -29,11 +29,13 @@ func TestPrintedCommandsParse(t *testing.T) {
 			}
 		}
 	}
+
 	for _, p := range listPackages(t) {
 		if !strings.HasPrefix(p.ImportPath, "walrelay/test/") {
 			eachMessage(t, p, check)
 		}
 	}
+
 	inMessages := commands
 	eachPage(t, check)
 	if inMessages < 200 || commands-inMessages < 400 {
@@ -91,6 +93,7 @@ func commandLines(text string) (lines []commandLine) {
 			line.words = append(line.words, strings.Trim(word[1], `'"`))
 			rest = rest[len(word[0]):]
 		}
+
 		line.quoted = before == "`" && strings.HasPrefix(rest, "`") || before == "$ "
 		if before == " " && len(line.words) > 0 && strings.HasPrefix(line.words[0], "-") { // the name is an argument of another program
 			continue
@@ -137,6 +140,7 @@ func parseFlag(cmd *cobra.Command, word string, rest []string) ([]string, error)
 	if !strings.HasPrefix(word, "--") && len(name) == 1 {
 		flag = cmd.Flags().ShorthandLookup(name)
 	}
+
 	switch {
 	case placeholder.MatchString(name):
 		return rest, nil
@@ -161,6 +165,7 @@ func eachMessage(t *testing.T, p goPackage, visit func(where, text string)) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ast.Inspect(file, func(node ast.Node) bool {
 			if e, ok := node.(ast.Expr); ok {
 				if text := messageText(e); strings.Contains(text, "walrelay ") {
@@ -198,12 +203,14 @@ func callText(call *ast.CallExpr) string {
 	case *ast.SelectorExpr:
 		name = f.Sel.Name
 	}
+
 	switch {
 	case name == "program":
 		return "walrelay"
 	case name == "Command" && len(call.Args) == 1:
 		return "run walrelay " + messageText(call.Args[0])
 	}
+
 	for i, arg := range call.Args {
 		if _, isCall := arg.(*ast.CallExpr); isCall {
 			continue
@@ -236,6 +243,7 @@ func eachPage(t *testing.T, visit func(where, text string)) {
 		case !slices.Contains([]string{".md", ".yml", ".yaml", ".html", ".txt"}, filepath.Ext(path)):
 			return nil
 		}
+
 		text, err := fs.ReadFile(root, path)
 		visit(path, string(text))
 		return err

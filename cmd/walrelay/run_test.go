@@ -34,6 +34,7 @@ func TestMigrateRunAndStop(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer broker.Close()
+
 	env := map[string]string{
 		"DATABASE_URL": db.URL(), "KAFKA_BROKERS": broker.Addr(), "HTTP_ADDR": "127.0.0.1:0", "LOG_FORMAT": "json",
 		"ROUTER_SERVICE": "shop", "REPLICATION_SLOT": db.Name, "KAFKA_HOME": "/opt/kafka",
@@ -51,10 +52,12 @@ func TestMigrateRunAndStop(t *testing.T) {
 	go func() { done <- execute(t.Context(), []string{"run"}, io.Discard, logs) }()
 	base := "http://" + logs.await(t, regexp.MustCompile(`"http":"([^"]+)"`))
 	awaitReady(t, base)
+
 	db.Exec(t, `insert into outbox (aggregate_type, aggregate_id, event_type, payload) values ('Order', '42', 'OrderCreated', '{"total": 1.10}')`)
 	if got := consume(t, broker.Addr(), "shop.order.created"); got != `42 {"total": 1.10}` {
 		t.Errorf("consumed %s", got)
 	}
+
 	metrics := get(t, base+"/metrics")
 	if !strings.Contains(metrics, "walrelay_rows_received_total 1") || !strings.Contains(metrics, "\nwalrelay_kafka_buffered_produce_records_total 0\n") {
 		t.Errorf("metrics:\n%s", metrics)
@@ -72,6 +75,7 @@ func TestMigrateRunAndStop(t *testing.T) {
 	if err := syscall.Kill(os.Getpid(), syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
+
 	select {
 	case code := <-done:
 		if code != exitOK {
@@ -80,6 +84,7 @@ func TestMigrateRunAndStop(t *testing.T) {
 	case <-time.After(waitTimeout):
 		t.Fatalf("still running after SIGTERM\n%s", logs)
 	}
+
 	if text := logs.String(); !strings.Contains(text, "KAFKA_HOME is not a setting") || !strings.Contains(text, `"msg":"stopped"`) {
 		t.Errorf("log:\n%s", text)
 	}
@@ -94,12 +99,14 @@ func TestDemo(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs a server: not with -short")
 	}
+
 	var found localdev.Config
 	found.Bin = os.Getenv("PG_BIN")
 	found.Cache = os.Getenv("WALRELAY_CACHE")
 	if _, err := localdev.Find(t.Context(), found, 0); errors.Is(err, localdev.ErrNotFound) {
 		harness.Skip(t, "walrelay demo", "no PostgreSQL is installed or fetched")
 	}
+
 	code, stdout, stderr := call(t, map[string]string{"ROUTER_TOPIC": "{service}.{aggregate}"}, "demo", "--for", "2s", "--rate", "100")
 	for _, want := range []string{"PostgreSQL ", "embedded Kafka broker", "status page on http://", "shop.order ", "shop.payment ", "OrderConfirmed",
 		": 0 lost, 0 duplicates", " 0 of their events published", "p50 ", "slot lag"} {
@@ -107,6 +114,7 @@ func TestDemo(t *testing.T) {
 			t.Errorf("the demo does not show %q", want)
 		}
 	}
+
 	if code != exitOK || t.Failed() {
 		t.Errorf("exit code %d\n%s%s", code, stdout, stderr)
 	}
@@ -116,11 +124,13 @@ func awaitReady(t *testing.T, base string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
+
 	for {
 		res, err := nethttp.Get(base + "/readyz")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		text, err := io.ReadAll(res.Body)
 		if err := errors.Join(err, res.Body.Close()); err != nil {
 			t.Fatal(err)
@@ -128,6 +138,7 @@ func awaitReady(t *testing.T, base string) {
 		if res.StatusCode == nethttp.StatusOK {
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 			t.Fatalf("not ready: %s", text)
@@ -142,6 +153,7 @@ func get(t *testing.T, url string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := io.ReadAll(res.Body)
 	if err := errors.Join(err, res.Body.Close()); err != nil || res.StatusCode != nethttp.StatusOK {
 		t.Fatalf("%s: %s, %v", url, res.Status, err)
@@ -154,6 +166,7 @@ func consume(t *testing.T, brokers, topic string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(brokers), kgo.ConsumeTopics(topic), kgo.UnknownTopicRetries(-1),
 		kgo.MetadataMinAge(50*time.Millisecond), kgo.MetadataMaxAge(200*time.Millisecond),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
@@ -161,6 +174,7 @@ func consume(t *testing.T, brokers, topic string) string {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	for {
 		fetches := client.PollFetches(ctx)
 		if ctx.Err() != nil {

@@ -12,12 +12,14 @@ func TestProgramIsSmall(t *testing.T) {
 	if testing.Short() {
 		t.Skip("links the program")
 	}
+
 	program := filepath.Join(t.TempDir(), "walrelay")
 	build := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s -w", "-o", program, ".")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
+
 	info, err := os.Stat(program)
 	if err != nil {
 		t.Fatal(err)

@@ -34,6 +34,7 @@ func TestFinalErrorFollowsLogFormat(t *testing.T) {
 		if code == exitOK || stderr == "" {
 			t.Errorf("%s: exit code %d and %q", name, code, stderr)
 		}
+
 		for line := range strings.Lines(stderr) {
 			var entry struct{ Time, Level, Msg string }
 			if err := json.Unmarshal([]byte(line), &entry); err != nil || entry.Level == "" || entry.Msg == "" {
@@ -48,6 +49,7 @@ func TestStatusWithoutSettings(t *testing.T) {
 	unset(t, "PGSERVICE")
 	server := httptest.NewServer(nethttp.HandlerFunc(func(nethttp.ResponseWriter, *nethttp.Request) { panic(nethttp.ErrAbortHandler) }))
 	defer server.Close()
+
 	for url, want := range map[string]string{"": "load the relay's environment file", "mysql://db/shop": "\n  DATABASE_URL"} {
 		code, _, stderr := call(t, map[string]string{"HTTP_ADDR": server.Listener.Addr().String(), "DATABASE_URL": url}, "status")
 		if code != exitFailure || !strings.Contains(stderr, "no relay answers") || !strings.Contains(stderr, want) ||
@@ -87,10 +89,12 @@ func TestEffectiveSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	got := map[string]config.Value{}
 	for _, v := range config.Effective(cfg) {
 		got[v.Name] = v
 	}
+
 	for name, want := range map[string]config.Value{
 		"DATABASE_URL": {Value: "postgres://me@db:5432/shop"}, "KAFKA_BROKERS": {Value: "a:1,b:2"}, "RELAY_MODE": {Value: "wal"},
 		"KAFKA_SASL_PASSWORD": {Value: "(set)"}, "LOG_LEVEL": {Value: "INFO", Default: true}, "RELAY_SWEEP_INTERVAL": {Value: "1m0s", Default: true},

@@ -21,6 +21,7 @@ func TestCommandsVerifyTheRelay(t *testing.T) {
 			_, _ = io.WriteString(w, `{"table": "public.outbox", "log_level": "info", `+identity+`}`)
 		}))
 		defer relay.Close()
+
 		for _, c := range []struct {
 			command, table, url string
 			code                int

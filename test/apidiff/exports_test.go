@@ -17,18 +17,21 @@ func TestExportsAreListed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var listed []string
 	for line := range strings.Lines(string(text)) {
 		if !strings.HasPrefix(line, "#") {
 			listed = append(listed, strings.Fields(line)...)
 		}
 	}
+
 	found := exports(t, "../..")
 	for _, name := range found {
 		if !slices.Contains(listed, name) {
 			t.Errorf("%s is a new export: unexport it, move it to internal, or add it to exports.txt", name)
 		}
 	}
+
 	for _, name := range listed {
 		if !slices.Contains(found, name) {
 			t.Errorf("%s is in exports.txt, but is not exported", name)
@@ -42,11 +45,13 @@ func exports(t *testing.T, root string) (names []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, path := range paths {
 		dir := filepath.Base(filepath.Dir(path))
 		if strings.HasSuffix(path, "_test.go") || dir == "test" || dir == "internal" || strings.HasPrefix(dir, ".") {
 			continue
 		}
+
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)
@@ -65,6 +70,7 @@ func declared(file *ast.File) (names []string) {
 			names = append(names, file.Name.Name+"."+strings.Join(path, "."))
 		}
 	}
+
 	ast.Inspect(file, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.File, *ast.GenDecl:

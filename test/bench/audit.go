@@ -34,11 +34,13 @@ func (b *bench) audit(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.close()) }()
+
 	const topic = "audit.order.created"
 	if err := b.topic(ctx, topic); err != nil {
 		return err
 	}
 	defer b.deleteTopics(topic)
+
 	began := time.Now()
 	if err := execute(ctx, d.adminURL(), "DROP PUBLICATION "+publication, "ALTER TABLE outbox SET UNLOGGED",
 		fmt.Sprintf(`INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, payload, published_at)
@@ -50,6 +52,7 @@ func (b *bench) audit(ctx context.Context) (err error) {
 	if err := b.produceAudited(ctx, topic); err != nil {
 		return err
 	}
+
 	d.logf("generated %d published rows and their records in %.0f s", b.auditEvents, time.Since(began).Seconds())
 	for range b.rounds {
 		if err := b.auditOnce(ctx, d, topic); err != nil {
@@ -77,6 +80,7 @@ func (b *bench) auditOnce(ctx context.Context, d *database, topic string) error 
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	for err, running := error(nil), true; running; {
@@ -92,6 +96,7 @@ func (b *bench) auditOnce(ctx context.Context, d *database, topic string) error 
 			return fmt.Errorf("walrelay audit: %w:\n%s", err, out.Bytes()[max(0, out.Len()-2000):])
 		}
 	}
+
 	a.Seconds = time.Since(began).Seconds()
 	a.CPU = (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds()
 	d.logf("%d events: audited in %.1f s, %.1f s of CPU, %.0f MiB; read in %.1f s", a.Events, a.Seconds, a.CPU, mib(a.Peak), a.Reading)
@@ -112,6 +117,7 @@ func (b *bench) produceAudited(ctx context.Context, topic string) error {
 		return fmt.Errorf("create a producer: %w", err)
 	}
 	defer client.Close()
+
 	failed := make(chan error, 1)
 	value := []byte(`{"n": 1}`)
 	for n := 1; n <= b.auditEvents; n++ {
@@ -126,6 +132,7 @@ func (b *bench) produceAudited(ctx context.Context, topic string) error {
 			}
 		})
 	}
+
 	err = client.Flush(ctx)
 	select {
 	case first := <-failed:
@@ -145,6 +152,7 @@ func (b *bench) readAll(ctx context.Context, topic string, n int) error {
 		return fmt.Errorf("create a consumer: %w", err)
 	}
 	defer client.Close()
+
 	for n > 0 {
 		fetches := client.PollFetches(ctx)
 		if err := errors.Join(fetches.Err(), ctx.Err()); err != nil {

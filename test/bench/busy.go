@@ -34,21 +34,25 @@ func (b *bench) busy(ctx context.Context) (err error) {
 	if len(all) == 0 {
 		return errors.New("--peers must include walrelay, keep, polling, debezium-tuned or worker")
 	}
+
 	for i := range all {
 		all[i].drainOnly = false
 	}
 	defer func() {
 		err = errors.Join(err, closePeers(all), execute(context.WithoutCancel(ctx), b.pg.SocketURL("postgres"), "DROP DATABASE IF EXISTS "+busyTemplate))
 	}()
+
 	workloads := slices.DeleteFunc(busyWorkloads(), func(w busyWorkload) bool { return !slices.Contains(b.workloads, w.name) })
 	if slices.ContainsFunc(workloads, func(w busyWorkload) bool { return w.filled }) {
 		if err := b.createBusyTemplate(ctx); err != nil {
 			return err
 		}
 	}
+
 	phases := []peerPhase{{name: "a backlog", warmUp: true, measure: func(d *database, ctx context.Context, p peer, r *peerResult) error {
 		return d.drainBacklog(ctx, p, busyWarmUpRows, perTransaction, r)
 	}}}
+
 	for _, w := range workloads {
 		phase := peerPhase{name: w.name, rounds: b.rounds, measure: w.trial}
 		if w.filled {
@@ -56,6 +60,7 @@ func (b *bench) busy(ctx context.Context) (err error) {
 		}
 		phases = append(phases, phase)
 	}
+
 	b.result.BusyRows = b.busyRows
 	b.result.Busy, err = b.alternateBusy(ctx, all, phases)
 	return err
@@ -114,11 +119,13 @@ func (t *busyTrial) run(ctx context.Context, p peer) (err error) {
 	if _, err := t.conn.Exec(ctx, "CHECKPOINT"); err != nil {
 		return fmt.Errorf("checkpoint: %w", err)
 	}
+
 	t.proc, t.launch, err = t.startPeer(ctx, p)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, t.stopPeer(t.proc)) }()
+
 	t.events = newTimings(time.Now(), int(busyLimit.Seconds())*busyRate)
 	err = t.observe(ctx, t.proc.topic, t.events, t.measure)
 	t.logf("%s, %s: %s", t.workload.name, p.name, strings.Join(t.line, ", "))
@@ -139,6 +146,7 @@ func (t *busyTrial) measure(ctx context.Context) error {
 		}
 		return err
 	})
+
 	group.Go(func() error {
 		defer t.events.ended.Store(true)
 		// The warm-up begins when the peer has published the events that were committed during its start.
@@ -154,12 +162,14 @@ func (t *busyTrial) measure(ctx context.Context) error {
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
 	n := t.events.committed()
 	arrivalErr := t.awaitArrival(ctx, n, arriveWait)
 	missing := t.events.part(0, n).unseen()
 	if arrivalErr == nil {
 		t.recordWaits(first, n)
 	}
+
 	records, err := t.recordCount(ctx, t.proc.topic)
 	if err != nil {
 		return errors.Join(arrivalErr, err)
@@ -177,6 +187,7 @@ func (t *busyTrial) runWorkload(ctx context.Context) error {
 	if err := errors.Join(err, t.restarting.Wait()); err != nil {
 		return err
 	}
+
 	t.workloadTime = ended.Sub(began)
 	t.record("duration", t.workloadTime.Seconds(), "s")
 	if err := errors.Join(t.awaitWalsender(ctx, t.proc, t.launch.slot), t.awaitCatchUp(ctx)); err != nil {
@@ -227,10 +238,12 @@ func (t *busyTrial) recordWaits(first, end int) {
 	t.record("longest wait", waits.Max, "ms")
 	t.record("p99", waits.P99, "ms")
 	t.record("p50", waits.P50, "ms")
+
 	var writer time.Duration
 	for i := first; i < end; i++ {
 		writer = max(writer, time.Duration(t.events.sent[i].Load())-due(i, busyRate))
 	}
+
 	t.record("writer's longest wait", writer.Seconds()*1000, "ms")
 	t.record("events", float64(waits.N), "")
 	t.figures.Timelines = append(t.figures.Timelines, timeline{
@@ -243,6 +256,7 @@ func (t *busyTrial) recordSpill(ctx context.Context) error {
 		t.record("spilled", 0, "MiB") // without a slot, PostgreSQL decodes nothing
 		return nil
 	}
+
 	var spilled, streamed int64
 	err := t.conn.QueryRow(ctx, "SELECT spill_bytes, stream_bytes FROM pg_stat_replication_slots WHERE slot_name = $1", t.launch.slot).Scan(&spilled, &streamed)
 	if err != nil {

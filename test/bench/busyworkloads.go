@@ -94,6 +94,7 @@ func (t *busyTrial) prepareCopy(ctx context.Context) error {
 	if _, err := os.Stat(t.copyPath()); err == nil {
 		return nil
 	}
+
 	file, err := os.Create(t.copyPath())
 	if err != nil {
 		return err
@@ -123,6 +124,7 @@ func (t *busyTrial) pgbench(ctx context.Context, args ...string) ([]byte, error)
 	if err != nil {
 		program = "pgbench" // some installations have only the server's programs, so search PATH
 	}
+
 	cmd := exec.CommandContext(ctx, program, append(args, t.adminURL())...)
 	cmd.Env = minimalEnv(os.Environ())
 	out, err := cmd.CombinedOutput()
@@ -143,10 +145,12 @@ func (t *busyTrial) runPgbench(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	match := regexp.MustCompile(`tps = ([0-9.]+)`).FindSubmatch(out)
 	if match == nil {
 		return fmt.Errorf("pgbench reported no rate:\n%s", out)
 	}
+
 	tps, err := strconv.ParseFloat(string(match[1]), 64)
 	if err == nil {
 		t.record("throughput", tps, "transactions/s")
@@ -183,6 +187,7 @@ func (t *busyTrial) restart(ctx context.Context) error {
 			return err
 		}
 	}
+
 	t.record("SIGTERM to exit", time.Since(began).Seconds(), "s")
 	again := t.launch
 	again.name = again.slot + "_again"

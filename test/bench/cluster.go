@@ -46,6 +46,7 @@ func (c *cluster) start(ctx context.Context, clients kraft.Listener, roundTrip t
 		kraft.With(kraft.Listener{Name: replicaListener, Protocol: "PLAINTEXT", Advertised: c.proxies[next].Addr()})(node)
 		next++
 	}
+
 	c.nodes, err = kraft.NewCluster(ctx, install, clusterSize, kraft.SharedMachine(), kraft.With(clients), behindProxy,
 		kraft.Setting("inter.broker.listener.name", replicaListener),
 		kraft.Setting("replica.fetch.backoff.ms", "100")) // each trial has a new topic, which a follower may ask for too early

@@ -22,6 +22,7 @@ func (b *bench) codecs(ctx context.Context) error {
 		setting := "KAFKA_COMPRESSION=" + codec
 		all = append(all, peer{id: codec, name: codec, version: b.relayVersion(), settings: setting, after: "mark", launch: launch{env: []string{setting}}})
 	}
+
 	drain := func(name, padding string, rows int) peerPhase {
 		return peerPhase{name: "catch-up", prefix: name + ": ", rounds: b.rounds, warmUp: padding == "", drains: true,
 			measure: func(d *database, ctx context.Context, p peer, r *peerResult) error {
@@ -29,6 +30,7 @@ func (b *bench) codecs(ctx context.Context) error {
 				return d.drainBacklog(ctx, p, rows, d.transactionRows, r)
 			}}
 	}
+
 	results, err := b.race(ctx, all, b.selectedPhases([]peerPhase{
 		drain("small", "", b.rows),
 		drain("large", orderLinesSQL, b.rows/largeBacklogDivisor),
@@ -45,6 +47,7 @@ func (d *database) recordStoredBytes(ctx context.Context, topic string, events i
 	if err != nil {
 		return fmt.Errorf("query the size of %s: %w", topic, err)
 	}
+
 	var size int64
 	for _, dirs := range brokers {
 		for _, dir := range dirs {

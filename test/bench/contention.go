@@ -23,6 +23,7 @@ func (d *database) noopWithProducer(ctx context.Context, slot string, rate float
 		return drainResult{}, err
 	}
 	defer d.deleteTopics(topic)
+
 	producing, stop := context.WithCancel(ctx)
 	defer stop()
 	var producer errgroup.Group
@@ -41,6 +42,7 @@ func (d *database) produceAt(ctx context.Context, topic string, rate float64) er
 		return fmt.Errorf("create a producer: %w", err)
 	}
 	defer client.Close()
+
 	failed := make(chan error, 1)
 	value := body(0)
 	headers := baselineHeaders()
@@ -49,6 +51,7 @@ func (d *database) produceAt(ctx context.Context, topic string, rate float64) er
 		if i%perTransaction == 0 && sleepUntil(ctx, began.Add(time.Duration(float64(i)/rate*float64(time.Second)))) != nil {
 			return nil
 		}
+
 		client.Produce(ctx, &kgo.Record{Key: strconv.AppendInt(nil, int64(i%1000), 10), Value: value, Headers: headers}, func(_ *kgo.Record, err error) {
 			if err != nil && ctx.Err() == nil {
 				select {
@@ -57,6 +60,7 @@ func (d *database) produceAt(ctx context.Context, topic string, rate float64) er
 				}
 			}
 		})
+
 		select {
 		case err := <-failed:
 			return fmt.Errorf("produce background load: %w", err)

@@ -50,11 +50,13 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 	if err := execute(ctx, b.pg.SocketURL("postgres"), create); err != nil {
 		return nil, err
 	}
+
 	d = &database{bench: b, name: name}
 	d.conn, err = pgx.Connect(ctx, b.pg.SocketURL(name))
 	if err != nil {
 		return nil, fmt.Errorf("connect to database %s: %w", name, err)
 	}
+
 	options, err := defaultOptions()
 	if err != nil {
 		return nil, err
@@ -93,6 +95,7 @@ func (d *database) close() error {
 	if err == nil {
 		_, err = d.conn.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE database = current_database()`)
 	}
+
 	err = errors.Join(err, d.conn.Close(ctx))
 	if err == nil {
 		err = execute(ctx, d.pg.SocketURL("postgres"), "DROP DATABASE "+d.name+" WITH (FORCE)", "CHECKPOINT")
@@ -109,6 +112,7 @@ func execute(ctx context.Context, url string, statements ...string) error {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
 	for _, sql := range statements {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			return fmt.Errorf("%s: %w", sql, err)
@@ -166,6 +170,7 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 		what = "messages"
 		sample = "SELECT " + payloadSQL + " AS payload FROM generate_series(1, 1000) n"
 	}
+
 	sql := fmt.Sprintf("DO $$ BEGIN FOR i IN 1..%d BY %d LOOP %s; COMMIT; END LOOP; END $$", rows, perTransaction, write)
 	// The fill is not measured, so its commits need not wait for the disk.
 	for _, statement := range []string{"SET synchronous_commit = off", sql, "RESET synchronous_commit", "VACUUM (ANALYZE) outbox", "CHECKPOINT"} {
@@ -173,6 +178,7 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 			return fmt.Errorf("fill the backlog: %w", err)
 		}
 	}
+
 	var payload float64
 	var wal string
 	err := d.conn.QueryRow(ctx, `SELECT (SELECT avg(octet_length(payload::text))::float8 FROM (`+sample+`) t),
@@ -180,6 +186,7 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 	if err != nil {
 		return fmt.Errorf("query the backlog size: %w", err)
 	}
+
 	d.logf("%d %s in transactions of %d, %.0f bytes of jsonb each, %s of WAL for a slot, in %.1f s",
 		rows, what, perTransaction, payload, wal, time.Since(began).Seconds())
 	return nil
@@ -198,6 +205,7 @@ func (d *database) settled(ctx context.Context, id, after string) (time.Time, er
 		if !open {
 			return time.Now(), nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return time.Time{}, fmt.Errorf("row %s is still pending: %w", id, ctx.Err())

@@ -50,23 +50,28 @@ func (b *bench) debeziums(ctx context.Context) ([]peer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	flush := map[string]string{"offset.flush.interval.ms": "1000"}
 	settings := maps.Clone(tuned())
 	maps.Copy(settings, flush)
+
 	var named []string
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		named = append(named, name+"="+settings[name])
 	}
+
 	java, err := exec.CommandContext(ctx, install.Java, "--version").Output()
 	if err != nil {
 		return nil, fmt.Errorf("query the version of Java: %w", err)
 	}
+
 	words := strings.Fields(string(java))
 	version := debezium.What + " and " + strings.Join(words[:min(2, len(words))], " ")
 	plain := &connect{bench: b, install: install}
 	better := &connect{bench: b, install: install, worker: flush, connector: tuned()}
 	decoder := &connect{bench: b, install: install, worker: flush, connector: tuned()}
 	maps.Copy(decoder.connector, decoding())
+
 	return []peer{
 		{id: "debezium", name: "Debezium", version: version, settings: "snapshot.mode=no_data",
 			after: "keep", launch: launch{other: plain.start}, close: plain.close},
@@ -103,6 +108,7 @@ func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 	if err != nil {
 		return err
 	}
+
 	p.Process = c.jvm.Process()
 	p.log = c.jvm.LogPath()
 	p.end = func() error {
@@ -110,6 +116,7 @@ func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 		defer cancel()
 		return c.jvm.StopConnector(ctx, r.slot)
 	}
+
 	more := map[string]string{
 		"database.sslmode":                          "disable",
 		"topic.creation.default.partitions":         fmt.Sprint(partitions),
@@ -122,6 +129,7 @@ func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 	if c.socket == secure {
 		more["database.sslmode"] = "require"
 	}
+
 	maps.Copy(more, c.connector)
 	properties, err := debezium.Connector(r.url, "public.outbox", r.slot, publication, more)
 	if err == nil {

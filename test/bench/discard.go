@@ -37,10 +37,12 @@ func discard(ctx context.Context, url, slot string, n int) (discarded, error) {
 	if err != nil {
 		return discarded{}, err
 	}
+
 	conn, err := postgres.ConnectReplication(ctx, cfg, time.Minute, slog.Default())
 	if err != nil {
 		return discarded{}, err
 	}
+
 	r := stream{wanted: n}
 	sql := fmt.Sprintf(`START_REPLICATION SLOT "%s" LOGICAL 0/0 (proto_version '1', publication_names '"%s"')`, slot, publication)
 	r.wire, err = walsender.Start(ctx, conn, sql, walsender.Options{
@@ -52,6 +54,7 @@ func discard(ctx context.Context, url, slot string, n int) (discarded, error) {
 	}
 	defer r.wire.Close()
 	defer context.AfterFunc(ctx, func() { r.wire.Close() })()
+
 	err = r.run()
 	if ctx.Err() != nil {
 		err = ctx.Err()
@@ -71,6 +74,7 @@ func (r *stream) run() error {
 	if err := r.status(); err != nil {
 		return err
 	}
+
 	for r.seen.inserts < r.wanted {
 		typ, msg, large, err := r.wire.Next()
 		switch {
@@ -98,6 +102,7 @@ func (r *stream) count(typ byte, msg []byte) error {
 	case typ != 'd' || len(msg) == 0 || msg[0] != 'w':
 		return nil
 	}
+
 	data, err := r.wire.Data(msg)
 	if err != nil {
 		return err
@@ -105,6 +110,7 @@ func (r *stream) count(typ byte, msg []byte) error {
 	if len(data) == 0 {
 		return nil
 	}
+
 	switch pglogrepl.MessageType(data[0]) {
 	case pglogrepl.MessageTypeBegin:
 		var begin pglogrepl.BeginMessage

@@ -43,10 +43,12 @@ func (b *bench) drain(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	all, err := d.drains(ctx)
 	if err := errors.Join(err, d.close()); err != nil {
 		return err
 	}
+
 	b.result.Drains = append(b.result.Drains, all...)
 	var peak int64
 	for _, f := range all {
@@ -71,12 +73,14 @@ func plan(rounds int) []trial {
 	var trials []trial
 	runNoop := func() { trials = append(trials, trial{slot: fmt.Sprintf("null_%d", len(trials))}) }
 	runNoop()
+
 	for i := range rounds {
 		trials = append(trials, trial{slot: fmt.Sprintf("keep_%d", i), after: "keep"})
 		runNoop()
 		trials = append(trials, trial{slot: fmt.Sprintf("beside_%d", i), after: withProducer})
 		runNoop()
 	}
+
 	trials = append(trials, trial{slot: "mark", after: "mark"})
 	runNoop()
 	trials = append(trials, trial{slot: "delete", after: "delete"})
@@ -97,14 +101,17 @@ func (d *database) drains(ctx context.Context) ([]drainResult, error) {
 	if err := d.fill(ctx, d.rows, perTransaction, overrides{}); err != nil {
 		return nil, err
 	}
+
 	end, err := d.position(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	d.logf("%-4s warm-up drain for the broker's JIT compiler", d.socket)
 	if _, err := d.drainWithRelay(ctx, warm, d.rows); err != nil {
 		return nil, err
 	}
+
 	received, err := d.receive(ctx, "receive", end, d.rows)
 	switch {
 	case errors.Is(err, errNoReceiver):
@@ -114,6 +121,7 @@ func (d *database) drains(ctx context.Context) ([]drainResult, error) {
 	default:
 		d.logDrain(received)
 	}
+
 	var all []drainResult
 	for _, t := range trials {
 		var f drainResult
@@ -131,6 +139,7 @@ func (d *database) drains(ctx context.Context) ([]drainResult, error) {
 		d.logDrain(f)
 		all = append(all, f)
 	}
+
 	compare(all)
 	if received.Rows > 0 {
 		all = append(all, received)
@@ -146,16 +155,19 @@ func (d *database) drainWithRelay(ctx context.Context, t trial, rows int) (drain
 	if d.profile != "" && t.self == nil {
 		r.self = []string{profileCommand, filepath.Join(d.profile, d.slot(t.slot)+".pprof")}
 	}
+
 	p, err := d.start(ctx, r)
 	if err != nil {
 		return drainResult{}, err
 	}
 	defer p.Kill()
 	defer d.deleteTopics(p.topic)
+
 	s, err := d.follow(ctx, p, int64(rows))
 	if err != nil {
 		return drainResult{}, err
 	}
+
 	f := drainResult{
 		What: "walrelay, " + t.after, Socket: d.socket, Rows: rows, Rate: s.rate(s.last), CPU: s.cpu(), Peak: s.peak,
 		FromStart: s.last.at.Sub(p.started).Seconds(), First: s.first.at.Sub(p.started).Seconds(),
@@ -177,10 +189,12 @@ func (d *database) finish(ctx context.Context, p *process, s span, after string,
 	if err != nil {
 		return err
 	}
+
 	at, err := d.settled(ctx, id, after)
 	if err != nil {
 		return errors.Join(err, p.checkRunning())
 	}
+
 	cpu, err := child.CPU(p.Pid())
 	if err != nil {
 		return err

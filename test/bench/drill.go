@@ -36,6 +36,7 @@ func (b *bench) drills(ctx context.Context) error {
 			if !slices.Contains(b.incidents, in.name) {
 				continue
 			}
+
 			db, err := b.database(ctx, fmt.Sprintf("drill_%s_%d", in.name, events))
 			if err != nil {
 				return err
@@ -56,12 +57,14 @@ func (d *drill) run(ctx context.Context) (err error) {
 	if _, err := d.conn.Exec(ctx, "REVOKE DELETE ON outbox FROM "+relayRole); err != nil { // the default role only marks rows
 		return err
 	}
+
 	d.launch = launch{url: d.url(), slot: d.slot("relay"), after: "mark", env: strings.Fields(d.drillEnv)}
 	if err := d.startRelay(ctx); err != nil {
 		return err
 	}
 	defer d.deleteTopics(d.relay.topic)
 	defer func() { d.relay.Kill() }()
+
 	d.healthy, err = d.startHealthyTopic(ctx)
 	if err != nil {
 		return err
@@ -205,6 +208,7 @@ func (d *drill) operate(ctx context.Context, args ...string) error {
 			peak = max(peak, bytes)
 		}
 	}
+
 	name := strings.ReplaceAll(strings.Join(args, " "), " "+d.relay.topic, "")
 	d.report("memory of "+name, float64(peak)/(1<<20), "MiB")
 	if err := <-exited; err != nil {
@@ -226,6 +230,7 @@ func (d *drill) finish(ctx context.Context, last int) error {
 	if d.incident.discards {
 		first = d.events + 1
 	}
+
 	return errors.Join(
 		d.checkLogs(),
 		d.verify(ctx, "the incident's topic", d.relay.topic, first, last),
@@ -240,6 +245,7 @@ func (d *drill) checkLogs() error {
 		if err != nil {
 			return err
 		}
+
 		for line := range strings.Lines(string(log)) {
 			if strings.Contains(line, "SQLSTATE 57014") {
 				return fmt.Errorf("a statement has timed out: %s", line)

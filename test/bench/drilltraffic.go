@@ -46,6 +46,7 @@ func (d *drill) startWriter(ctx context.Context, rate, first int, by overrides) 
 			return err
 		}
 		defer conn.Close(ctx)
+
 		tick := time.NewTicker(time.Second / time.Duration(rate))
 		defer tick.Stop()
 		for n := first; !w.stopped.Load(); n++ {
@@ -84,10 +85,12 @@ func (d *drill) startHealthyTopic(ctx context.Context) (_ *healthyTopic, err err
 	if err := d.topic(ctx, h.name); err != nil {
 		return nil, err
 	}
+
 	h.consumer, err = d.consumerOf(h.name)
 	if err != nil {
 		return nil, err
 	}
+
 	h.group.Go(func() {
 		for fetches := h.consumer.PollFetches(ctx); ctx.Err() == nil && !fetches.IsClientClosed(); fetches = h.consumer.PollFetches(ctx) {
 			fetches.EachRecord(h.observe)
@@ -156,6 +159,7 @@ func (d *drill) during(ctx context.Context, action func(context.Context) error, 
 	if err := d.catchUp(ctx); err != nil {
 		return nil, err
 	}
+
 	first := int(d.healthy.writer.last.Load()) + 1
 	if err := action(ctx); err != nil {
 		return nil, err
@@ -190,6 +194,7 @@ func (d *drill) verify(ctx context.Context, what, topic string, first, last int)
 	if err != nil {
 		return err
 	}
+
 	unread := ends[topic]
 	maps.DeleteFunc(unread, func(_ int32, end kadm.ListedOffset) bool { return end.Offset == 0 })
 	consumer, err := d.consumerOf(topic)
@@ -206,10 +211,12 @@ func (d *drill) verify(ctx context.Context, what, topic string, first, last int)
 		if err := fetches.Err0(); err != nil {
 			return fmt.Errorf("read %s: %w", what, err)
 		}
+
 		for r := range fetches.RecordsAll() {
 			if r.Offset+1 >= unread[r.Partition].Offset {
 				delete(unread, r.Partition)
 			}
+
 			var e drillEvent
 			switch err := json.Unmarshal(r.Value, &e); {
 			case r.Attrs.IsControl():

@@ -41,6 +41,7 @@ func (b *bench) encodings(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.close()) }()
+
 	trials := []string{plainJSON}
 	for range b.rounds {
 		trials = append(trials, "Avro", plainJSON, "Protobuf", plainJSON)
@@ -48,12 +49,14 @@ func (b *bench) encodings(ctx context.Context) (err error) {
 	if err := d.backlog(ctx, len(trials)); err != nil {
 		return err
 	}
+
 	var all []drainResult
 	for n, encoding := range trials {
 		t := trial{slot: fmt.Sprint("turn_", n), after: "keep"}
 		if encoding != plainJSON {
 			t.env = []string{"ROUTER_SCHEMA_REGISTRY_URL=" + registry.URL(), "ROUTER_SCHEMA_SUBJECT=" + encoding}
 		}
+
 		f, err := d.drainWithRelay(ctx, t, d.rows)
 		if err != nil {
 			return fmt.Errorf("%s: %w", encoding, err)
@@ -62,6 +65,7 @@ func (b *bench) encodings(ctx context.Context) (err error) {
 		d.logDrain(f)
 		all = append(all, f)
 	}
+
 	compareBy(all, plainJSON, func(f drainResult) float64 { return f.Rate })
 	b.result.Encodings = all
 	for _, encoding := range []string{"Avro", "Protobuf"} {

@@ -95,14 +95,17 @@ func (f figures) chart() (string, error) {
 		seconds = max(seconds, l.Seconds, float64(len(l.Waits))*timelineStep.Seconds())
 		wait = max(wait, slices.Max(l.Waits)/1000)
 	}
+
 	x, y := axisFor(seconds), axisFor(wait)
 	var out strings.Builder
 	draw := func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }
 	fmt.Fprintf(&out, chartHead, grouped(f.Sizes.BusyRows))
+
 	for i, color := range []string{"#2f81f7", "#db6d28", "#2ea043"} {
 		draw(`<g transform="translate(%d 270)">`, panelLeft+i*(panelWidth+panelGap))
 		draw(`<text y="%d" font-size="14" font-weight="bold">%s</text>`, -panelHeight-12, columns[i].title)
 		draw(`<rect class="job" y="%d" width="%d" height="%d"/>`, -panelHeight, x.pixels(lines[i].Seconds, panelWidth), panelHeight)
+
 		for n := range y.steps + 1 {
 			v := float64(n) * y.step
 			draw(`<path class="grid" d="M0 %dh%d"/>`, -y.pixels(v, panelHeight), panelWidth)
@@ -110,10 +113,12 @@ func (f figures) chart() (string, error) {
 				draw(`<text x="-8" y="%d" text-anchor="end">%.3g s</text>`, 4-y.pixels(v, panelHeight), v)
 			}
 		}
+
 		for n := range x.steps + 1 {
 			v := float64(n) * x.step
 			draw(`<text x="%d" y="20" text-anchor="middle">%.3g</text>`, x.pixels(v, panelWidth), v)
 		}
+
 		var points []string
 		for step, ms := range lines[i].Waits {
 			if ms > 0 {

@@ -24,6 +24,7 @@ func (f figures) render(root string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	blocks := map[string]string{"run": f.describeRun()}
 	for name, t := range figureTables() {
 		blocks[name], err = f.markdown(t)
@@ -31,6 +32,7 @@ func (f figures) render(root string) (map[string]string, error) {
 			return nil, err
 		}
 	}
+
 	blocks["summary"] += "\nMeasured on " + f.Machine + ".\n"
 	files := map[string]string{filepath.Join(root, chartFile): chart}
 	for _, page := range []string{"README.md", "docs/reference/benchmarks.md"} {
@@ -49,6 +51,7 @@ func (f figures) render(root string) (map[string]string, error) {
 			return nil, err
 		}
 	}
+
 	if len(blocks) > 0 {
 		return nil, fmt.Errorf("no page has the markers %q", slices.Sorted(maps.Keys(blocks)))
 	}
@@ -72,6 +75,7 @@ func (f figures) describeRun() string {
 	if f.Resumed {
 		date += "; the run was interrupted and resumed"
 	}
+
 	var out strings.Builder
 	for _, line := range [][2]string{
 		{"Date", date},
@@ -101,6 +105,7 @@ func (f figures) markdown(t figureTable) (string, error) {
 	if !t.brief {
 		head = append(head, "Rounds")
 	}
+
 	text := line(head) + "|---|" + strings.Repeat("--:|", len(head)-1) + "\n"
 	for _, row := range t.rows {
 		var samples [][]float64
@@ -129,6 +134,7 @@ func (t figureTable) cells(row figureRow, samples [][]float64) []string {
 		}
 		cells = append(cells, cell)
 	}
+
 	if !t.brief {
 		cells = append(cells, strconv.Itoa(len(samples[0])))
 	}

@@ -65,10 +65,12 @@ func (s figureSizes) parts(rounds int, after func(share float64) time.Time) []fi
 	phase := func(name string, share float64, trial peerTrial) peerPhase {
 		return peerPhase{name: name, rounds: rounds, deadline: after(share), measure: trial}
 	}
+
 	var sizing []peerPhase
 	for _, rate := range sizingRates {
 		sizing = append(sizing, peerPhase{name: "steady load", prefix: ratePrefix(rate), rounds: 1, measure: sized(holdRate(rate), 0, s.sizingWindow())})
 	}
+
 	largeDrain := phase("catch-up", 0.92, (*database).largeDrain)
 	largeDrain.warmUp = true
 	return []figurePart{
@@ -103,11 +105,13 @@ func (s figureSizes) latencyTrial(d *database, ctx context.Context, p peer, r *p
 	if !slices.Contains(comparedPeers, p.id) {
 		return sized((*database).peerLatency, 0, s.shortWindow(), lowRate)(d, ctx, p, r)
 	}
+
 	proc, _, err := d.startPeer(ctx, p)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
+
 	d.duration = s.window()
 	if err := d.latencyAtRates(ctx, p, proc, []int{lowRate}, r); err != nil {
 		return err

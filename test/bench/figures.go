@@ -52,6 +52,7 @@ func makeFigures(args []string) error {
 	if err != nil {
 		return err
 	}
+
 	o.warmUp = time.Second
 	f := figures{Parts: map[string][]peerResult{}}
 	flags := flag.NewFlagSet(figuresCommand, flag.ExitOnError)
@@ -83,6 +84,7 @@ func makeFigures(args []string) error {
 			return err
 		}
 	}
+
 	files, err := f.render(".")
 	for path, text := range files {
 		err = errors.Join(err, os.WriteFile(path, []byte(text), 0o644))
@@ -100,6 +102,7 @@ func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Dura
 	if len(all) < len(figurePeers) {
 		return errors.New("the figures need Apache Kafka and Debezium: install Java and Maven")
 	}
+
 	f.Resumed = len(f.Parts) > 0
 	if !f.Resumed {
 		f.At = b.result.At
@@ -109,18 +112,21 @@ func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Dura
 		f.PostgreSQL = b.result.PostgreSQL
 		f.Kafka = b.result.Kafka
 	}
+
 	trialLimit := max(2*time.Minute, within/8)
 	b.rows = f.Sizes.Rows
 	b.busyRows = f.Sizes.BusyRows
 	if _, err := b.measurePart(ctx, f.Sizes.warmUp(), all, drainLimit); err != nil {
 		return err
 	}
+
 	var failed []error
 	after := func(share float64) time.Time { return b.began.Add(time.Duration(share * float64(within))) }
 	for _, part := range f.Sizes.parts(b.rounds, after) {
 		if f.Parts[part.name] != nil {
 			continue
 		}
+
 		results, err := b.measurePart(ctx, part, all, trialLimit)
 		if err == nil {
 			f.Parts[part.name] = results
@@ -133,6 +139,7 @@ func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Dura
 			break
 		}
 	}
+
 	b.logf("%d parts are measured, and %d have failed", len(f.Parts), len(failed))
 	if len(failed) > 0 && len(f.Parts) > 0 {
 		failed = append(failed, errors.New("the pages are unchanged: run make figures ARGS=--resume to measure the missing parts"))
@@ -148,10 +155,12 @@ func (b *bench) measurePart(ctx context.Context, part figurePart, all []peer, li
 		p.drainOnly = false
 		peers = append(peers, p)
 	}
+
 	// A trial that hangs must not use up the time of the others.
 	for i := range part.phases {
 		part.phases[i].trialLimit = limit
 	}
+
 	// Autovacuum would add its cost to some trials only.
 	if err := execute(ctx, b.pg.SocketURL("postgres"), "ALTER SYSTEM SET autovacuum = off", "SELECT pg_reload_conf()"); err != nil {
 		return nil, err

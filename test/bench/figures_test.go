@@ -15,10 +15,12 @@ func TestPagesShowTheSavedFigures(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files, err := f.render(root)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for path, want := range files {
 		if got, err := os.ReadFile(path); err != nil {
 			t.Error(err)
@@ -26,6 +28,7 @@ func TestPagesShowTheSavedFigures(t *testing.T) {
 			t.Errorf("%s differs from the saved results: run make figures ARGS=--render", path)
 		}
 	}
+
 	for name, results := range f.Parts {
 		f.Parts[name] = nil
 		if _, err := f.render(root); err == nil {

@@ -30,6 +30,7 @@ func figureTables() map[string]figureTable {
 	compared := []figureColumn{relay, debezium, worker}
 	deleting := column("With `delete`", "delete")
 	keeping := column("With `keep`", "keep")
+
 	var rates []figureColumn
 	for _, rate := range sizingRates {
 		rates = append(rates, figureColumn{grouped(rate) + " events/s", "walrelay", ratePrefix(rate)})
@@ -42,6 +43,7 @@ func figureTables() map[string]figureTable {
 			return figureRow{fmt.Sprintf("%s at %s events/s, %s", title, grouped(rate), unit), part, fmt.Sprintf("%s at %d commits/s", series, rate), best}
 		}
 	}
+
 	p50 := atRate("Median latency", "ms", "p50", lowest)
 	p99 := atRate("p99 latency", "ms", "p99", lowest)
 	directP50 := atRate("Direct producer's median", "ms", "direct p50", nil)
@@ -55,6 +57,7 @@ func figureTables() map[string]figureTable {
 	catchUpCost := func(part string) figureRow {
 		return figureRow{"PostgreSQL's CPU in catch-up, µs/event", part, "catch-up PostgreSQL CPU", lowest}
 	}
+
 	steady := func(part string, more ...figureRow) []figureRow {
 		return append([]figureRow{p50(part, lowRate), p99(part, lowRate), serverCPU(part, lowRate)}, more...)
 	}

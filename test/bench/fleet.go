@@ -65,6 +65,7 @@ func (b *bench) withFleet(ctx context.Context, f *fleet, events int, steps ...fu
 	}
 	defer f.deleteTopics(f.relay.topic)
 	defer f.relay.Kill()
+
 	f.events = newTimings(time.Now(), f.size+events)
 	if err := b.observe(ctx, f.relay.topic, f.events, func(ctx context.Context) error { return f.runSteps(ctx, steps...) }); err != nil {
 		return fmt.Errorf("%w\n%s", err, f.relay.tail())
@@ -89,6 +90,7 @@ func (f *fleet) createTenants(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	scripts := make([][]string, min(runtime.NumCPU(), tenantWriters))
 	for i := range f.size {
 		options.Table = outbox.Table{Schema: tenantSchema(i), Name: "outbox"}
@@ -99,6 +101,7 @@ func (f *fleet) createTenants(ctx context.Context) error {
 		}
 		scripts[i%len(scripts)] = append(scripts[i%len(scripts)], "SET LOCAL synchronous_commit = off; CREATE SCHEMA "+tenantSchema(i)+";\n"+sql)
 	}
+
 	var group errgroup.Group
 	for _, script := range scripts {
 		group.Go(func() error { return execute(ctx, f.adminURL(), script...) })
@@ -106,6 +109,7 @@ func (f *fleet) createTenants(ctx context.Context) error {
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
 	// Do now what autovacuum would do to the catalogs during a measurement.
 	err = execute(ctx, f.adminURL(), "VACUUM (ANALYZE) pg_class, pg_attribute, pg_attrdef, pg_constraint, pg_depend, pg_description, pg_index, "+
 		"pg_namespace, pg_publication, pg_publication_rel, pg_type")
@@ -140,6 +144,7 @@ func (f *fleet) commit(ctx context.Context, n, from, to int) (*timings, error) {
 				return fmt.Errorf("connect a writer: %w", err)
 			}
 			defer conn.Close(context.WithoutCancel(ctx))
+
 			for i := writer; i < n; i += tenantWriters {
 				if err := sleepUntil(ctx, began.Add(time.Duration(i)*time.Second/tenantRate)); err != nil {
 					return err
@@ -187,6 +192,7 @@ func (f *fleet) pauseAndFill(ctx context.Context) error {
 	if err := f.commandWith(ctx, tenantTables, "pause", "--pipeline", table); err != nil {
 		return err
 	}
+
 	fill := fmt.Sprintf(`DO $$ BEGIN FOR i IN 0..%[1]d BY %[2]d LOOP
   INSERT INTO %[3]s (aggregate_type, aggregate_id, event_type, topic, payload)
   SELECT 'order', n %% 1000, 'OrderCreated', '%[4]s', '%[5]s'::jsonb || jsonb_build_object('number', n) FROM generate_series(i, least(i + %[2]d - 1, %[1]d)) n;
@@ -195,6 +201,7 @@ END LOOP; END $$`, f.backlogRows()-1, perTransaction, table, f.backlogTopic(), b
 	if err := execute(ctx, f.adminURL(), "SET synchronous_commit = off", fill, "VACUUM (ANALYZE) "+table); err != nil {
 		return err
 	}
+
 	end, err := f.position(ctx)
 	if err != nil {
 		return err
@@ -215,6 +222,7 @@ func (f *fleet) readBacklog(ctx context.Context, from kadm.ListedOffsets) error 
 		defer stop()
 		return consume(ctx, f.broker.Addr(), from, map[string]*timings{f.backlogTopic(): f.backlog})
 	})
+
 	err := f.awaitEvents(ctx, f.backlog)
 	stop()
 	return errors.Join(err, consuming.Wait())

@@ -31,6 +31,7 @@ func (f *fleet) startRelay(ctx context.Context) error {
 	if err := f.createRole(ctx, idleRole, options); err != nil {
 		return err
 	}
+
 	// A new tenant then needs no grants, which would add to the time that is measured for it.
 	if _, err := f.conn.Exec(ctx, "GRANT pg_read_all_data, pg_write_all_data TO "+idleRole); err != nil {
 		return fmt.Errorf("give the relay access to all tenants: %w", err)
@@ -44,6 +45,7 @@ func (f *fleet) launchRelay(ctx context.Context, binary string) error {
 	if err != nil {
 		return err
 	}
+
 	f.addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(free[0]))
 	r := launch{url: f.urlOf(idleRole), slot: f.name, after: "mark", binary: binary, env: append([]string{
 		tenantTables, "REPLICATION_SLOT_BUDGET=0", "REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "HTTP_ADDR=" + f.addr,
@@ -51,6 +53,7 @@ func (f *fleet) launchRelay(ctx context.Context, binary string) error {
 	if f.relay != nil {
 		r.name = fmt.Sprintf("%s_%d", f.name, free[0])
 	}
+
 	p, err := f.start(ctx, r)
 	if err == nil {
 		f.relay = p
@@ -75,11 +78,13 @@ func (f *fleet) get(ctx context.Context, path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return nil, err
 	}
 	defer res.Body.Close()
+
 	text, err := io.ReadAll(res.Body)
 	if err == nil && res.StatusCode != http.StatusOK {
 		err = fmt.Errorf("GET %s: %s", path, res.Status)
@@ -110,6 +115,7 @@ func (f *fleet) peakConnections(ctx context.Context) (peak int, err error) {
 		return 0, fmt.Errorf("connect: %w", err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
 	for sleepUntil(ctx, time.Now().Add(connectionInterval)) == nil {
 		var n int
 		err := conn.QueryRow(context.WithoutCancel(ctx),
@@ -128,6 +134,7 @@ func (f *fleet) countSeries(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	var all, labelled float64
 	for line := range bytes.Lines(text) {
 		if bytes.HasPrefix(line, []byte("#")) {
@@ -141,6 +148,7 @@ func (f *fleet) countSeries(ctx context.Context) error {
 	if labelled == 0 {
 		return errors.New("no metric has a tenant as its pipeline label")
 	}
+
 	f.record("metric series per table", labelled/float64(f.size+1), "")
 	f.record("other metric series", all-labelled, "")
 	return nil

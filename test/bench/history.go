@@ -19,6 +19,7 @@ func (r *result) samples() string {
 		for i, part := range name {
 			name[i] = strings.ReplaceAll(strings.ReplaceAll(part, "/", "-"), " ", "_")
 		}
+
 		fmt.Fprintf(&out, "Benchmark%s 1", strings.Join(name, "/"))
 		for i := 0; i < len(values); i += 2 {
 			if v := values[i].(float64); v != 0 {
@@ -27,6 +28,7 @@ func (r *result) samples() string {
 		}
 		out.WriteByte('\n')
 	}
+
 	for _, drains := range []struct {
 		name string
 		all  []drainResult
@@ -37,6 +39,7 @@ func (r *result) samples() string {
 			line([]any{f.Rate, "rows/s", f.Settled, "settled/s", f.CPU, "cpu-µs/row", mib(f.Peak), "peak-MiB"}, drains.name, f.What, f.Socket)
 		}
 	}
+
 	for _, l := range r.Latencies {
 		line([]any{l.Relay.P50, "p50-ms", l.Relay.P99, "p99-ms", l.CPU, "cpu-µs/event"}, "Latency", l.What, fmt.Sprint(l.Rate, " a second"))
 	}
@@ -53,15 +56,18 @@ func (b *bench) saveHistory(ctx context.Context) error {
 	if err := os.MkdirAll(b.history, 0o755); err != nil {
 		return fmt.Errorf("save the results: %w", err)
 	}
+
 	own := filepath.Join(b.history, b.result.Commit+".txt")
 	before, err := newest(b.history, own)
 	if err != nil {
 		return err
 	}
+
 	f, err := os.OpenFile(own, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return fmt.Errorf("save the results: %w", err)
 	}
+
 	_, err = f.WriteString(samples)
 	err = errors.Join(err, f.Close())
 	if err != nil {
@@ -71,6 +77,7 @@ func (b *bench) saveHistory(ctx context.Context) error {
 		fmt.Fprintf(b.out, "\nResults saved in %s for comparison with the next commit.\n", own)
 		return nil
 	}
+
 	cmd := exec.CommandContext(ctx, "go", "tool", "benchstat", label(before), label(own))
 	fmt.Fprintf(b.out, "\n%s\n", strings.Join(cmd.Args, " "))
 	cmd.Stdout = b.out
@@ -92,6 +99,7 @@ func newest(folder, own string) (path string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("find earlier results: %w", err)
 	}
+
 	var last time.Time
 	for _, p := range all {
 		info, err := os.Stat(p)

@@ -19,16 +19,19 @@ func TestHistoryComparesCommits(t *testing.T) {
 		if err := b.saveHistory(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		want := []string{"saved in"}
 		if commit != "v1" {
 			want = []string{"v1.txt", "v2-3-gabc.txt", "Drain/walrelay,_keep/TCP", "Latency/walrelay/200_a_second", "cpu-µs/row", "p99-ms"}
 		}
+
 		for _, piece := range want {
 			if !strings.Contains(out.String(), piece) {
 				t.Errorf("%s: output lacks %q:\n%s", commit, piece, out.String())
 			}
 		}
 	}
+
 	if text, err := os.ReadFile(filepath.Join(folder, "v1.txt")); err != nil ||
 		!strings.Contains(string(text), "BenchmarkDrain/walrelay,_keep/TCP 1 100000 rows/s 4.5 cpu-µs/row\n") {
 		t.Errorf("%v: %s", err, text)

@@ -15,6 +15,7 @@ func (d *database) statements() (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("read the server's log: %w", err)
 	}
+
 	n := 0
 	for line := range bytes.Lines(log) {
 		if bytes.Contains(line, []byte(idleRole+"@")) && (bytes.Contains(line, []byte("LOG:  statement: ")) || bytes.Contains(line, []byte("LOG:  execute "))) {

@@ -40,6 +40,7 @@ func (b *bench) kafkaDistance(ctx context.Context) (err error) {
 		b.logf("skipped: this section needs Apache Kafka")
 		return nil
 	}
+
 	const near, far = 70 * time.Millisecond, 300 * time.Millisecond
 	trials := []kafkaTrial{
 		{"Kafka on loopback, 256MiB", 0, 3 * time.Second, "RELAY_MEMORY_LIMIT=256MiB"},
@@ -48,21 +49,25 @@ func (b *bench) kafkaDistance(ctx context.Context) (err error) {
 		{"Kafka at 300 ms, exactly-once", far, 6 * time.Second, "RELAY_DELIVERY=exactly-once"},
 		{"Kafka at 70 ms, 32MiB", near, time.Second, "RELAY_MEMORY_LIMIT=32MiB"},
 	}
+
 	d, err := b.database(ctx, "kafka_distance")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.close()) }()
+
 	for i := range b.rounds * len(trials) {
 		if err := d.slots(ctx, fmt.Sprint(i)); err != nil {
 			return err
 		}
 	}
+
 	rows := min(b.rows, maxWideRows)
 	if err := execute(ctx, d.adminURL(), "ALTER TABLE outbox ALTER payload SET STORAGE EXTERNAL", "SET synchronous_commit = off",
 		fmt.Sprintf(wideRowsSQL, rows), "CHECKPOINT"); err != nil {
 		return err
 	}
+
 	for round := range b.rounds {
 		var rates []float64
 		for i, t := range trials {
@@ -76,6 +81,7 @@ func (b *bench) kafkaDistance(ctx context.Context) (err error) {
 			b.result.record("10 kB events, "+t.what, rate, "MB/s")
 			b.result.record("peak RSS, "+t.what, mib(s.peak), "MiB")
 		}
+
 		b.result.record("Kafka at 70 ms ÷ loopback, 256MiB", rates[1]/rates[0], "")
 		b.result.record("data per Kafka round trip at 300 ms", rates[2]*far.Seconds(), "MB")
 		b.result.record("exactly-once ÷ at-least-once at 300 ms", rates[3]/rates[2], "")
@@ -99,12 +105,14 @@ func (d *database) catchUpThroughProxy(ctx context.Context, slot string, t kafka
 	if _, err := d.follow(ctx, p, 1); err != nil {
 		return span{}, err
 	}
+
 	d.kafkaDelay.SetRoundTrip(t.roundTrip)
 	var s span
 	for next := time.Now().Add(5 * max(t.roundTrip, sampleInterval)); s.last.rows < rows && s.last.at.Sub(s.first.at) < t.length; {
 		if err := errors.Join(sleepUntil(ctx, next), p.checkRunning()); err != nil {
 			return s, err
 		}
+
 		s.last.rows, err = d.recordCount(ctx, p.topic)
 		if err != nil {
 			return s, err
@@ -115,6 +123,7 @@ func (d *database) catchUpThroughProxy(ctx context.Context, slot string, t kafka
 		}
 		next = s.last.at.Add(sampleInterval / 2)
 	}
+
 	s.peak, err = child.Peak(p.Pid())
 	if err != nil {
 		return s, err

@@ -52,6 +52,7 @@ func (d *database) measure(ctx context.Context, r launch, rate int) (l latency, 
 	if err := d.awaitRelay(ctx, r, p); err != nil {
 		return l, err
 	}
+
 	l, err = d.measureLatency(ctx, p, rate, 1)
 	if err != nil {
 		return l, err
@@ -72,6 +73,7 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		return l, err
 	}
 	defer d.deleteTopics(baselineTopic)
+
 	ends, err := d.admin.ListEndOffsets(ctx, p.topic, baselineTopic)
 	if err != nil {
 		return l, fmt.Errorf("list end offsets: %w", err)
@@ -89,6 +91,7 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		defer cancel() // without a consumer there is nothing to wait for
 		return consume(arrived, d.broker.Addr(), ends, map[string]*timings{p.topic: events, baselineTopic: baseline})
 	})
+
 	writing, wctx := errgroup.WithContext(ctx)
 	// Costs count from the end of the warm-up, so that they exclude opening connections and preparing statements.
 	var (
@@ -97,6 +100,7 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		machineBefore machineCPU
 		counted       int
 	)
+
 	writing.Go(func() (err error) {
 		if err := sleepUntil(wctx, began.Add(d.warmUp)); err != nil {
 			return err
@@ -107,11 +111,13 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		counted = max(1, len(events.sent)-events.committed())
 		return err
 	})
+
 	writing.Go(func() error { return d.commitAll(wctx, events, rate, rowsPerCommit) })
 	writing.Go(func() error { return d.produceAll(wctx, baseline, baselineTopic) })
 	err = writing.Wait()
 	l.MachineCPU = readMachineCPU().percentSince(machineBefore)
 	l.Achieved = float64(len(events.sent)) / time.Since(began).Seconds()
+
 	for err == nil && events.missing.Load()+baseline.missing.Load() > 0 {
 		select {
 		case <-ctx.Done():
@@ -123,12 +129,14 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
+
 	after, cerr := child.CPU(p.Pid())
 	serverAfter, serr := d.cost(ctx)
 	stopConsumer()
 	if err := errors.Join(err, cerr, serr, consuming.Wait()); err != nil {
 		return l, fmt.Errorf("%w\n%s", err, p.tail())
 	}
+
 	l.Rate = rate
 	l.Seconds = d.duration.Seconds()
 	l.CPU = float64((after - cpu).Microseconds()) / float64(counted)
@@ -153,6 +161,7 @@ func (d *database) awaitRelay(ctx context.Context, r launch, p *process) error {
 		if active {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("wait for the relay to start: %w", ctx.Err())

@@ -51,6 +51,7 @@ func (d *database) load(ctx context.Context, writer int, pace time.Duration, com
 		return fmt.Errorf("connect a writer: %w", err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
 	tick := time.NewTicker(pace)
 	defer tick.Stop()
 	for n := 0; ; n += loadRows {
@@ -59,12 +60,14 @@ func (d *database) load(ctx context.Context, writer int, pace time.Duration, com
 			return nil
 		case <-tick.C:
 		}
+
 		// Canceling a transaction would leave its outcome unknown.
 		txCtx := context.WithoutCancel(ctx)
 		tx, err := conn.Begin(txCtx)
 		if err != nil {
 			return fmt.Errorf("write under load: %w", err)
 		}
+
 		_, err = tx.Exec(txCtx, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 			SELECT 'order', $1::int || '-' || i % $4::int, 'OrderCreated', jsonb_build_object('writer', $1::int, 'number', i, 'note', repeat('x', 240))
 			FROM generate_series($2::int, $3::int) i ORDER BY i`, writer, n, n+loadRows-1, loadKeys)
@@ -91,10 +94,12 @@ func (b *bench) check(ctx context.Context, topic string) (f topicStats, err erro
 		return f, fmt.Errorf("create a consumer: %w", err)
 	}
 	defer client.Close()
+
 	end, err := b.recordCount(ctx, topic)
 	if err != nil {
 		return f, err
 	}
+
 	seen := map[string]map[int]bool{}
 	last := map[string]int{}
 	for read := int64(0); read < end; {
@@ -102,6 +107,7 @@ func (b *bench) check(ctx context.Context, topic string) (f topicStats, err erro
 		if err := ctx.Err(); err != nil {
 			return f, fmt.Errorf("read %d of %d records: %w", read, end, err)
 		}
+
 		for r := range fetches.RecordsAll() {
 			read++
 			key := string(r.Key)
@@ -109,6 +115,7 @@ func (b *bench) check(ctx context.Context, topic string) (f topicStats, err erro
 			if err != nil {
 				return f, err
 			}
+
 			switch {
 			case seen[key] == nil:
 				seen[key] = map[int]bool{}
@@ -118,6 +125,7 @@ func (b *bench) check(ctx context.Context, topic string) (f topicStats, err erro
 			case n < last[key]:
 				f.reordered++
 			}
+
 			seen[key][n] = true
 			last[key] = max(last[key], n)
 			f.distinct++

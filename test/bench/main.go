@@ -120,6 +120,7 @@ func main() {
 			exit(makeFigures(os.Args[2:]))
 		}
 	}
+
 	o, err := parseFlags(os.Args[1:])
 	if errors.Is(err, flag.ErrHelp) {
 		return
@@ -146,15 +147,18 @@ func parseFlags(args []string) (options, error) {
 		names = append(names, s.name)
 		help = append(help, fmt.Sprintf("  %-18s %s", s.name, s.what))
 	}
+
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
 	f.IntVar(&o.rows, "rows", 500_000, "rows of a backlog")
 	f.DurationVar(&o.duration, "for", 30*time.Second, "length of each measurement of latency, and of pgbench in section busy")
+
 	only := f.String("only", strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		optional := []string{
 			peersSection, replicatedSection, sustainedSection, messagesSection, messageMemorySection, transactionMemorySection, busySection, drillSection,
 		}
 		return slices.Contains(optional, name)
 	}), ","), "sections to run")
+
 	f.StringVar(&o.kafka, "kafka", "real", "real (Apache Kafka, if Java is available) or fake (kfake)")
 	f.StringVar(&o.socket, "socket", secure, "how the measured programs connect: TLS (to both servers), TCP, or unix (to PostgreSQL)")
 	f.StringVar(&o.json, "json", "", "`file` that all results are written to as JSON")
@@ -175,6 +179,7 @@ func parseFlags(args []string) (options, error) {
 	cases := f.String("tenant-cases", strings.Join(allCases, ","), "cases of section tenants: cost (of each of --tenants), "+
 		"distant (80 tenants, with PostgreSQL 70 ms away), trouble (200 tenants, half locked or without a reachable partition) "+
 		"and restart (300 tenants: on loopback, rolling, and with PostgreSQL 70 ms away)")
+
 	workers := f.String("workers", "4,16", "values of RELAY_POOL_WORKERS in the distant case of section tenants")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")
@@ -191,6 +196,7 @@ func parseFlags(args []string) (options, error) {
 	if !slices.Contains([]string{secure, plainTCP, unixSocket}, o.socket) {
 		return o, fmt.Errorf("--socket: unknown value %q: use TLS, TCP or unix", o.socket)
 	}
+
 	var errs [10]error
 	o.only, errs[0] = parseNames("--only", *only, names)
 	o.peerIDs, errs[1] = parseNames("--peers", *peers, peerIDs)
@@ -259,6 +265,7 @@ func (b *bench) runSections(ctx context.Context) error {
 		if !slices.Contains(b.only, s.name) {
 			continue
 		}
+
 		b.logf("== %s: %s", s.name, s.what)
 		if err := s.run(b, ctx); err != nil {
 			// Continue with the remaining sections.

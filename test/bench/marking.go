@@ -21,6 +21,7 @@ func (b *bench) withBacklog(ctx context.Context, name string, k shape, measure f
 	if err != nil {
 		return err
 	}
+
 	err = d.slots(ctx, "backlog")
 	if err == nil {
 		err = d.fill(ctx, d.rows, perTransaction, overrides{})
@@ -39,6 +40,7 @@ func (d *database) markBacklog(ctx context.Context, what string, t trial) (drain
 	if err != nil {
 		return f, fmt.Errorf("%s: %w", what, err)
 	}
+
 	f.What = what
 	d.logDrain(f)
 	d.result.record("until marked, "+what, f.Settled, "rows/s")
@@ -55,6 +57,7 @@ func (b *bench) marking(ctx context.Context) error {
 		order = append(order, versus)
 		ratios = append(ratios, [2]string{relay, versus})
 	}
+
 	for round := range b.rounds {
 		rates := map[string]float64{}
 		for i, what := range order {
@@ -71,6 +74,7 @@ func (b *bench) marking(ctx context.Context) error {
 				return err
 			}
 		}
+
 		for _, r := range ratios {
 			b.result.record("until marked, "+r[0]+" ÷ "+r[1], rates[r[0]]/rates[r[1]], "")
 		}
@@ -92,22 +96,26 @@ func (d *database) compareStatements(ctx context.Context) (float64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	rows, err := d.orderedRows(ctx)
 	if err != nil {
 		return 0, err
 	}
+
 	target := checkpoint.TimestampTarget(options.Table, options.Columns, checkpoint.Mark)
 	target.ByID = true
 	settler := checkpoint.NewSettler(d.conn, target, nil)
 	if err := settler.Prepare(ctx); err != nil {
 		return 0, err
 	}
+
 	var bare, own statementCost
 	for batch := range slices.Chunk(rows, 2*statementRows) {
 		var ids []int64
 		for _, p := range batch[:len(batch)/2] {
 			ids = append(ids, p.Row.RowID)
 		}
+
 		err := errors.Join(d.charge(ctx, &bare, len(ids), func() error {
 			_, err := d.conn.Exec(ctx, "UPDATE outbox SET published_at = now() WHERE id = ANY($1)", ids)
 			return err
@@ -119,6 +127,7 @@ func (d *database) compareStatements(ctx context.Context) (float64, error) {
 			return 0, err
 		}
 	}
+
 	bare.record(&d.result, "bare UPDATE")
 	own.record(&d.result, "the relay's UPDATE")
 	return bare.rows / bare.elapsed.Seconds(), nil
@@ -130,6 +139,7 @@ func (d *database) orderedRows(ctx context.Context) ([]checkpoint.Pending, error
 	if err := tracker.Open(1, 1); err != nil {
 		return nil, err
 	}
+
 	var key []byte
 	rows, _ := d.conn.Query(ctx, "SELECT id, event_id, aggregate_id FROM outbox ORDER BY id") // Scan reports the error
 	err := checkpoint.Identity{}.Scan(rows, func(row checkpoint.Row) error {
@@ -149,14 +159,17 @@ func (d *database) charge(ctx context.Context, c *statementCost, rows int, run f
 		}
 		return cpu, wal, err
 	}
+
 	cpuBefore, walBefore, err := read()
 	if err != nil {
 		return err
 	}
+
 	began := time.Now()
 	if err := run(); err != nil {
 		return err
 	}
+
 	c.elapsed += time.Since(began)
 	cpu, wal, err := read()
 	c.rows = c.rows + float64(rows)

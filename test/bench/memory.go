@@ -25,6 +25,7 @@ func (b *bench) transactionMemory(ctx context.Context) error {
 	if len(all) == 0 {
 		return errors.New("--peers must include walrelay or keep")
 	}
+
 	var errs []error
 	for _, p := range all {
 		errs = append(errs, b.verifyMemory(ctx, p, "rows in one transaction, "+p.name, memoryBacklog*b.rows))
@@ -41,15 +42,18 @@ func (b *bench) verifyMemory(ctx context.Context, relay peer, what string, perTr
 	if err != nil {
 		return err
 	}
+
 	d.messages = relay.messages
 	events := memoryBacklog * b.rows
 	if b.profile != "" {
 		relay.launch.self = []string{profileCommand, filepath.Join(b.profile, relay.id+".pprof")}
 	}
+
 	var r peerResult
 	if err := errors.Join(d.drainBacklog(ctx, relay, events, perTransaction, &r), d.close()); err != nil {
 		return err
 	}
+
 	for _, s := range r.Series {
 		b.result.record(fmt.Sprintf("%d %s: %s", events, what, s.Name), s.Values[0], s.Unit)
 	}

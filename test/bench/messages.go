@@ -35,9 +35,11 @@ func (b *bench) compareMessages(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for i := range all {
 		all[i].drainOnly = false
 	}
+
 	results, err := b.race(ctx, all, b.selectedPhases(b.speedPhases()))
 	b.result.Peers = append(b.result.Peers, results...)
 	if ours := slices.IndexFunc(all, func(p peer) bool { return p.id == messagesPeer }); ours >= 0 {

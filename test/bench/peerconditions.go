@@ -102,6 +102,7 @@ func (d *database) agedLatency(ctx context.Context, p peer, r *peerResult) (err 
 			return err
 		}
 	}
+
 	// A peer's updates may precede or follow the checkpoint of fill, which changes the full-page writes that follow.
 	if _, err := d.conn.Exec(ctx, "CHECKPOINT"); err != nil {
 		return err

@@ -104,11 +104,13 @@ func (b *bench) selectedPeers(ctx context.Context, ids []string) ([]peer, error)
 		}
 		all = append(all, others...)
 	}
+
 	var selected []peer
 	for _, p := range all {
 		if !slices.Contains(ids, p.id) {
 			continue
 		}
+
 		selected = append(selected, p)
 		if b.versus != "" && p.launch.self == nil && p.launch.other == nil {
 			p.name = p.name + " (--versus)"
@@ -129,6 +131,7 @@ func (b *bench) peers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	phases := slices.Concat(b.speedPhases(), b.conditionPhases())
 	all = slices.DeleteFunc(all, func(p peer) bool { return p.messages || p.id == debeziumLingerPeer })
 	results, err := b.race(ctx, all, b.selectedPhases(append(phases,
@@ -166,6 +169,7 @@ func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) (
 		if errs[i] != nil {
 			return
 		}
+
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(phase.trialLimit, drainLimit+5*b.duration))
 		defer cancel()
 		b.trials++
@@ -181,10 +185,12 @@ func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) (
 			b.logf("%v", errs[i])
 		}
 	}
+
 	var results []peerResult
 	for _, p := range all {
 		results = append(results, peerResult{ID: p.id, Name: p.name, Version: p.version, Settings: p.settings})
 	}
+
 	for _, phase := range phases {
 		for i, p := range all {
 			// The first peer warms up the broker; JVM peers warm up themselves.
@@ -193,12 +199,14 @@ func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) (
 				run(i, phase, &peerResult{})
 			}
 		}
+
 		began := time.Now()
 		for round := range phase.rounds {
 			if !phase.hasTimeFor(round, began, time.Now()) {
 				b.logf("%s: no time is left for round %d", phase.name, round+1)
 				break
 			}
+
 			b.logf("%s, round %d", phase.name, round+1)
 			for i := range all {
 				if round%2 == 1 {
@@ -231,6 +239,7 @@ func (d *database) startPeer(ctx context.Context, p peer) (*process, launch, err
 	if err != nil {
 		return nil, l, err
 	}
+
 	proc, err := d.start(ctx, l)
 	if err != nil {
 		return proc, l, err
@@ -269,15 +278,18 @@ func (d *database) drainBacklog(ctx context.Context, p peer, events, perTransact
 	if err := d.fill(ctx, events, perTransaction, overrides{}); err != nil {
 		return err
 	}
+
 	before, err := d.cost(ctx)
 	if err != nil {
 		return err
 	}
+
 	proc, err := d.start(ctx, l)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
+
 	s, err := d.follow(ctx, proc, int64(events))
 	if err != nil {
 		return err
@@ -285,6 +297,7 @@ func (d *database) drainBacklog(ctx context.Context, p peer, events, perTransact
 	if s.first.rows >= int64(events) {
 		return errors.New("the backlog is too small to time: increase --rows")
 	}
+
 	s.last.rows = int64(events)
 	f := drainResult{What: p.name, Socket: d.socket}
 	if p.id != exactlyOnce { // end offsets include uncommitted records and transaction markers
@@ -299,23 +312,28 @@ func (d *database) drainBacklog(ctx context.Context, p peer, events, perTransact
 		}
 		f.Settled = s.rate(s.last)
 	}
+
 	r.record(completedFigure, s.rate(s.last), "rows/s")
 	s.last.cpu, err = child.CPU(proc.Pid())
 	if err != nil {
 		return err
 	}
+
 	f.Peak, err = child.Peak(proc.Pid())
 	if err != nil {
 		return err
 	}
+
 	// Decoding the peer's own updates is part of its cost.
 	if err := d.awaitWalsender(ctx, proc, l.slot); err != nil {
 		return err
 	}
+
 	after, err := d.cost(ctx)
 	if err != nil {
 		return err
 	}
+
 	serverCPU, _ := after.perEvent(before, events)
 	f.CPU = s.cpu()
 	r.record("catch-up CPU", f.CPU, "µs/event")
@@ -352,6 +370,7 @@ func (d *database) latencyAtRates(ctx context.Context, p peer, proc *process, ra
 		if err != nil {
 			return err
 		}
+
 		d.logf("%s, %d commits/s: p50 %.2f p99 %.2f ms, PostgreSQL %.0f µs CPU/event", p.name, rate, l.Relay.P50, l.Relay.P99, l.ServerCPU)
 		at := fmt.Sprintf(" at %d commits/s", rate)
 		r.record("p50"+at, l.Relay.P50, "ms")
@@ -374,6 +393,7 @@ func (d *database) peerIdle(ctx context.Context, p peer, r *peerResult) (err err
 	if p.launch.mode == polling {
 		return nil
 	}
+
 	proc, l, err := d.startPeer(ctx, p)
 	if err != nil {
 		return err
@@ -385,6 +405,7 @@ func (d *database) peerIdle(ctx context.Context, p peer, r *peerResult) (err err
 	if _, err := d.follow(ctx, proc, 1); err != nil {
 		return err
 	}
+
 	written, retained, err := d.idleRetention(ctx, l.slot)
 	if err != nil {
 		return err
@@ -399,11 +420,13 @@ func (d *database) peerKill(ctx context.Context, p peer, r *peerResult) (err err
 	if p.id == exactlyOnce {
 		return nil // database.check cannot read topics with transaction markers
 	}
+
 	proc, l, err := d.startPeer(ctx, p)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
+
 	load := d.startLoad(ctx, killRate/loadRows)
 	committed, err := load.stop(func() error {
 		if _, err := d.follow(ctx, proc, 1); err != nil {
@@ -412,20 +435,24 @@ func (d *database) peerKill(ctx context.Context, p peer, r *peerResult) (err err
 		if err := errors.Join(sleepUntil(ctx, time.Now().Add(faultDelay())), proc.checkRunning(), proc.Kill()); err != nil {
 			return err
 		}
+
 		r.record(fmt.Sprintf("events before kill -9, at %d/s", killRate), float64(load.committed.Load()), "")
 		// Let in-flight requests finish, so that the next record comes from the new process.
 		if err := sleepUntil(ctx, time.Now().Add(sampleInterval)); err != nil {
 			return err
 		}
+
 		before, err := d.recordCount(ctx, proc.topic)
 		if err != nil {
 			return err
 		}
+
 		l.name = l.slot + "_again"
 		restarted, err := d.start(ctx, l)
 		if err != nil {
 			return err
 		}
+
 		proc = restarted
 		s, err := d.follow(ctx, proc, before+1)
 		if err == nil {
@@ -436,6 +463,7 @@ func (d *database) peerKill(ctx context.Context, p peer, r *peerResult) (err err
 	if err != nil {
 		return err
 	}
+
 	f, err := d.awaitEvents(ctx, proc, committed)
 	if err != nil {
 		return err
@@ -458,6 +486,7 @@ func (d *database) idleRetention(ctx context.Context, slot string) (written, ret
 	if _, err := d.conn.Exec(ctx, "CREATE TABLE noise (note text)"); err != nil {
 		return 0, 0, err
 	}
+
 	for until := time.Now().Add(d.duration); time.Now().Before(until); {
 		if _, err := d.conn.Exec(ctx, "INSERT INTO noise SELECT repeat(md5(n::text), 32) FROM generate_series(1, $1::int) n", noiseRows); err != nil {
 			return 0, 0, err
@@ -466,6 +495,7 @@ func (d *database) idleRetention(ctx context.Context, slot string) (written, ret
 			return 0, 0, err
 		}
 	}
+
 	// restart_lsn advances only past a running-transactions record, which a checkpoint writes.
 	for range 2 {
 		if _, err := d.conn.Exec(ctx, "CHECKPOINT"); err != nil {
@@ -475,6 +505,7 @@ func (d *database) idleRetention(ctx context.Context, slot string) (written, ret
 			return 0, 0, err
 		}
 	}
+
 	err = d.conn.QueryRow(ctx,
 		`SELECT pg_wal_lsn_diff(pg_current_wal_lsn(), $1::pg_lsn)::bigint, pg_wal_lsn_diff(pg_current_wal_lsn(), greatest(restart_lsn, $1::pg_lsn))::bigint
 		FROM pg_replication_slots WHERE slot_name = $2`, began, slot).Scan(&written, &retained)

@@ -30,11 +30,13 @@ func (b *bench) pipelines(ctx context.Context) (err error) {
 			return createErr
 		}
 		defer func() { err = errors.Join(err, d.close()) }()
+
 		r := launch{name: d.name, url: d.url(), slot: d.slot("s"), after: "mark"}
 		if err := errors.Join(d.slots(ctx, "s"), d.topic(ctx, d.pipelineTopic())); err != nil {
 			return err
 		}
 		defer d.deleteTopics(d.pipelineTopic())
+
 		all = append(all, d)
 		separate = append(separate, r)
 		names = append(names, d.name)
@@ -42,6 +44,7 @@ func (b *bench) pipelines(ctx context.Context) (err error) {
 			together.env = append(together.env, config.Override(d.name, assignment))
 		}
 	}
+
 	together.env = append(together.env, "RELAY_PIPELINES="+strings.Join(names, ","))
 	for range b.rounds {
 		if err := b.measurePipelines(ctx, "one process", all, together); err != nil {
@@ -70,15 +73,18 @@ func (b *bench) measurePipelines(ctx context.Context, label string, all []*datab
 		defer p.Kill()
 		processes = append(processes, p)
 	}
+
 	for i, d := range all {
 		if err := d.awaitRelay(ctx, launch{slot: d.slot("s")}, processes[i%len(processes)]); err != nil {
 			return err
 		}
 	}
+
 	p50, err := b.medianLatency(ctx, all)
 	if err != nil {
 		return err
 	}
+
 	var memory int64
 	for _, p := range processes {
 		peak, err := child.Peak(p.Pid())
@@ -87,6 +93,7 @@ func (b *bench) measurePipelines(ctx context.Context, label string, all []*datab
 		}
 		memory += peak
 	}
+
 	label = fmt.Sprintf("%d databases, %s: ", len(all), label)
 	b.result.record(label+"p50", p50, "ms")
 	b.result.record(label+"peak RSS", float64(memory)/(1<<20), "MiB")
@@ -99,10 +106,12 @@ func (b *bench) medianLatency(ctx context.Context, all []*database) (ms float64,
 	for _, d := range all {
 		topics = append(topics, d.pipelineTopic())
 	}
+
 	ends, err := b.admin.ListEndOffsets(ctx, topics...)
 	if err != nil {
 		return 0, fmt.Errorf("list end offsets: %w", err)
 	}
+
 	events := make(map[string]*timings)
 	began := time.Now()
 	var writing, consuming errgroup.Group
@@ -110,6 +119,7 @@ func (b *bench) medianLatency(ctx context.Context, all []*database) (ms float64,
 		offset := time.Duration(i) * time.Second / time.Duration(pipelineRate*len(all))
 		own := newTimings(began.Add(offset), int((b.warmUp+b.duration).Seconds()*pipelineRate))
 		events[topics[i]] = own
+
 		writing.Go(func() error {
 			err := d.commitAll(ctx, own, pipelineRate, 1)
 			for err == nil && own.missing.Load() > 0 {
@@ -118,10 +128,12 @@ func (b *bench) medianLatency(ctx context.Context, all []*database) (ms float64,
 			return err
 		})
 	}
+
 	arrived, stopConsumer := context.WithCancel(ctx)
 	consuming.Go(func() error { return consume(arrived, b.broker.Addr(), ends, events) })
 	err = writing.Wait()
 	stopConsumer()
+
 	var medians []float64
 	for _, own := range events {
 		medians = append(medians, own.summary(int(b.warmUp.Seconds()*pipelineRate)).P50)

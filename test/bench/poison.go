@@ -38,6 +38,7 @@ func (b *bench) rejections(ctx context.Context) error {
 		return err
 	}
 	defer broker.Close()
+
 	refusing.Requests(broker.Cluster(), kerr.InvalidRecord, func(req *kmsg.ProduceRequest) bool { return refusing.Contains(req, refuse) })
 	withFake := *b
 	withFake.broker = &fake{running: broker}
@@ -47,6 +48,7 @@ func (b *bench) rejections(ctx context.Context) error {
 		return fmt.Errorf("create a Kafka client: %w", err)
 	}
 	defer withFake.client.Close()
+
 	withFake.admin = kadm.NewClient(withFake.client)
 	defer func() { b.result = withFake.result }()
 	for range b.rounds {
@@ -89,10 +91,12 @@ func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult
 	if err := d.fill(ctx, d.rows, perTransaction, p.overrides); err != nil {
 		return f, err
 	}
+
 	id, err := d.lastRow(ctx)
 	if err != nil {
 		return f, err
 	}
+
 	r, err := d.start(ctx, launch{
 		url:   d.url(),
 		slot:  d.slot("drain"),
@@ -104,23 +108,28 @@ func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult
 	}
 	defer d.deleteTopics(r.topic)
 	defer r.Kill()
+
 	s, err := d.follow(ctx, r, 1)
 	if err != nil {
 		return f, err
 	}
+
 	s.last = sample{rows: int64(d.rows)}
 	s.last.at, err = d.settled(ctx, id, "mark")
 	if err != nil {
 		return f, errors.Join(err, r.checkRunning())
 	}
+
 	s.last.cpu, err = child.CPU(r.Pid())
 	if err != nil {
 		return f, err
 	}
+
 	f.Peak, err = child.Peak(r.Pid())
 	if err != nil {
 		return f, err
 	}
+
 	f.Settled = s.rate(s.last)
 	f.CPU = s.cpu()
 	f.FromStart = s.last.at.Sub(r.started).Seconds()
@@ -136,11 +145,13 @@ func (d *database) verifyPoisoned(ctx context.Context, topic string, p poisonCas
 	if p.bad > 0 {
 		bad = d.rows / p.bad
 	}
+
 	var deadLetters int
 	if err := d.conn.QueryRow(ctx, "SELECT count(*) FROM outbox_dead_letter WHERE topic = $1 OR headers->>'note' = $2",
 		noTopic, refuse).Scan(&deadLetters); err != nil {
 		return fmt.Errorf("count dead letters: %w", err)
 	}
+
 	var all int
 	if err := d.conn.QueryRow(ctx, "SELECT count(*) FROM outbox_dead_letter").Scan(&all); err != nil {
 		return fmt.Errorf("count dead letters: %w", err)
@@ -148,6 +159,7 @@ func (d *database) verifyPoisoned(ctx context.Context, topic string, p poisonCas
 	if deadLetters != bad || all != bad {
 		return fmt.Errorf("got %d dead letters, %d of them bad rows; want %d", all, deadLetters, bad)
 	}
+
 	arrived, err := d.distinct(ctx, topic)
 	if err == nil && arrived != d.rows-bad {
 		err = fmt.Errorf("got %d events on topic %s, want %d", arrived, topic, d.rows-bad)
@@ -161,17 +173,20 @@ func (d *database) distinct(ctx context.Context, topic string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(d.broker.Addr()), kgo.ConsumeTopics(topic))
 	if err != nil {
 		return 0, fmt.Errorf("create a consumer: %w", err)
 	}
 	defer client.Close()
+
 	seen := make(map[string]struct{}, n)
 	for read := int64(0); read < n; {
 		fetches := client.PollFetches(ctx)
 		if err := fetches.Err0(); err != nil {
 			return 0, fmt.Errorf("read topic %s: %w", topic, err)
 		}
+
 		fetches.EachRecord(func(r *kgo.Record) {
 			read++
 			for _, h := range r.Headers {

@@ -39,10 +39,12 @@ func familyCPU(pid int) (time.Duration, error) {
 		if len(paths) == 0 {
 			return 0, nil
 		}
+
 		before, err := readStat(pid)
 		if err != nil {
 			return 0, err
 		}
+
 		total := before.reapedCPU
 		for _, path := range paths {
 			other, _ := strconv.Atoi(filepath.Base(path))
@@ -51,6 +53,7 @@ func familyCPU(pid int) (time.Duration, error) {
 				total += cpu
 			}
 		}
+
 		// A child that was reaped during the scan may be missing from the total.
 		after, err := readStat(pid)
 		if err != nil {
@@ -74,11 +77,13 @@ func readStat(pid int) (s processStat, err error) {
 	if err != nil {
 		return s, err
 	}
+
 	// The fields after the command name, which may contain spaces, start with number 3 of proc_pid_stat(5).
 	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
 	if len(fields) < 15 {
 		return s, fmt.Errorf("the status of process %d has only %d fields", pid, len(fields))
 	}
+
 	var user, system time.Duration
 	if _, err := fmt.Sscan(fields[1]+" "+fields[13]+" "+fields[14], &s.parent, &user, &system); err != nil {
 		return s, fmt.Errorf("parse the status of process %d: %w", pid, err)

@@ -25,6 +25,7 @@ func (b *bench) postgresDistance(ctx context.Context) error {
 		return err
 	}
 	defer proxy.Close()
+
 	order := []time.Duration{0, postgresRoundTrip}
 	for round := range b.rounds {
 		found := map[time.Duration]drainResult{}
@@ -41,12 +42,14 @@ func (b *bench) postgresDistance(ctx context.Context) error {
 				return err
 			}
 		}
+
 		far := found[postgresRoundTrip]
 		near := found[0]
 		b.result.record("until published, distant PostgreSQL ÷ loopback", far.Rate/near.Rate, "")
 		b.result.record("until marked, distant PostgreSQL ÷ loopback", far.Settled/near.Settled, "")
 		slices.Reverse(order)
 	}
+
 	d, err := b.database(ctx, "startup")
 	if err != nil {
 		return err
@@ -76,17 +79,20 @@ func (d *database) countStartupRoundTrips(ctx context.Context, proxy *delay.Prox
 	if err != nil {
 		return err
 	}
+
 	r := launch{url: through, slot: "walrelay", after: "mark"} // resolving default names takes queries
 	took := map[time.Duration]time.Duration{}
 	for i, roundTrip := range []time.Duration{0, 0, startupRoundTrip} { // the first start creates the state
 		if _, err := d.conn.Exec(ctx, insert("1", "1", overrides{})); err != nil {
 			return err
 		}
+
 		proxy.SetRoundTrip(roundTrip)
 		p, err := d.start(ctx, r)
 		if err != nil {
 			return err
 		}
+
 		s, err := d.follow(ctx, p, int64(i+1))
 		proxy.SetRoundTrip(0)
 		if err := errors.Join(err, p.stop()); err != nil {

@@ -31,10 +31,12 @@ func profiledRelay(args []string) (err error) {
 	if len(args) != 1 {
 		return errors.New("expected one argument: the profile's path")
 	}
+
 	cfg, _, err := config.Load(os.Environ())
 	if err != nil {
 		return err
 	}
+
 	debug.SetMemoryLimit(memoryLimit)
 	r, err := relayOf(cfg)
 	if err != nil {
@@ -43,11 +45,13 @@ func profiledRelay(args []string) (err error) {
 	if err := os.MkdirAll(filepath.Dir(args[0]), 0o755); err != nil {
 		return err
 	}
+
 	file, err := os.Create(args[0])
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
+
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
 	if err := pprof.StartCPUProfile(file); err != nil {

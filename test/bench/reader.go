@@ -35,19 +35,23 @@ func noopReader(args []string, out io.Writer) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
+
 	began := time.Now()
 	before, err := child.CPU(os.Getpid())
 	if err != nil {
 		return err
 	}
+
 	seen, err := discard(context.Background(), *url, *slot, *rows)
 	if err != nil {
 		return err
 	}
+
 	after, err := child.CPU(os.Getpid())
 	if err != nil {
 		return err
 	}
+
 	peak, err := child.Peak(os.Getpid())
 	if err != nil {
 		return err
@@ -66,6 +70,7 @@ func (d *database) runNoop(ctx context.Context, slot string, rows int) (drainRes
 	if err != nil {
 		return drainResult{}, fmt.Errorf("no-op reader: %w", err)
 	}
+
 	var r noopResult
 	if err := json.Unmarshal(out, &r); err != nil {
 		return drainResult{}, fmt.Errorf("parse the no-op reader's output: %w", err)
@@ -83,12 +88,14 @@ func (d *database) receive(ctx context.Context, slot, end string, rows int) (dra
 			return drainResult{}, errNoReceiver
 		}
 	}
+
 	cmd := exec.CommandContext(ctx, program, "--dbname="+d.url(), "--slot="+d.slot(slot), "--start", "--no-loop", "--endpos="+end,
 		"--option=proto_version=1", "--option=publication_names="+publication, "--fsync-interval=0", "--file=/dev/null")
 	began := time.Now()
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return drainResult{}, fmt.Errorf("pg_recvlogical: %w\n%s", err, out)
 	}
+
 	took := time.Since(began).Seconds()
 	cpu := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
 	return drainResult{

@@ -55,20 +55,24 @@ func (b *bench) start(ctx context.Context, r launch) (*process, error) {
 		p.started = time.Now()
 		return p, r.other(ctx, r, p)
 	}
+
 	log, err := os.Create(p.log)
 	if err != nil {
 		return nil, fmt.Errorf("create a log: %w", err)
 	}
 	defer log.Close() // the child has its own copy
+
 	cmd := exec.Command(cmp.Or(r.binary, b.binary), "run")
 	if r.self != nil {
 		cmd = exec.Command(b.self, r.self...)
 	}
+
 	cmd.Stdout = log
 	cmd.Stderr = log
 	cmd.Env = append(minimalEnv(os.Environ()),
 		"DATABASE_URL="+r.url, "REPLICATION_SLOT="+r.slot, "REPLICATION_PUBLICATION="+publication,
 		"ROUTER_SERVICE="+r.service(), "RELAY_AFTER_PUBLISH="+r.after, "HTTP_ADDR=127.0.0.1:0")
+
 	cmd.Env = append(cmd.Env, b.kafkaEnv()...)
 	if r.after == "keep" {
 		r.mode = "wal" // keep requires WAL mode
@@ -76,6 +80,7 @@ func (b *bench) start(ctx context.Context, r launch) (*process, error) {
 	if r.mode != "" {
 		cmd.Env = append(cmd.Env, "RELAY_MODE="+r.mode, "RELAY_EXISTING_ROWS=publish") // the backlog predates the relay
 	}
+
 	cmd.Env = append(cmd.Env, r.env...)
 	p.started = time.Now()
 	p.Process, err = child.Start(cmd, nil, syscall.SIGKILL)
@@ -165,11 +170,13 @@ func (b *bench) follow(ctx context.Context, p *process, n int64) (span, error) {
 		if err != nil {
 			return s, err
 		}
+
 		now := time.Now()
 		cpu, err := child.CPU(p.Pid())
 		if err != nil {
 			return s, errors.Join(err, p.checkRunning())
 		}
+
 		current := sample{now, rows, cpu}
 		if rows > 0 && s.first.rows == 0 {
 			s.first = current
@@ -179,10 +186,12 @@ func (b *bench) follow(ctx context.Context, p *process, n int64) (span, error) {
 			s.peak, err = child.Peak(p.Pid())
 			return s, err
 		}
+
 		pause := sampleInterval
 		if rate := s.rate(current); rows == 0 || rate > 0 && float64(n-rows) < rate*2*sampleInterval.Seconds() {
 			pause = fineInterval
 		}
+
 		select {
 		case <-p.Done():
 			return s, p.checkRunning()

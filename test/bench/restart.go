@@ -28,10 +28,12 @@ func (b *bench) restartedTenants(ctx context.Context) error {
 		return err
 	}
 	defer proxy.Close()
+
 	binaries := []string{b.binary}
 	if b.versus != "" {
 		binaries = append(binaries, b.versus)
 	}
+
 	configure := func(f *fleet) error { return f.connectThrough(proxy) }
 	measure := func(f *fleet, ctx context.Context) error {
 		defer func() { f.relay.Kill() }()
@@ -43,6 +45,7 @@ func (b *bench) restartedTenants(ctx context.Context) error {
 			}
 			slices.Reverse(binaries)
 		}
+
 		for _, binary := range binaries { // once, because this takes minutes and round trips determine the result
 			if err := f.measureRestart(ctx, binary, proxy, postgresRoundTrip); err != nil {
 				return err
@@ -59,10 +62,12 @@ func (f *fleet) measureRestart(ctx context.Context, binary string, proxy *delay.
 	if err := f.relay.stop(); err != nil {
 		return err
 	}
+
 	events, err := f.commit(ctx, f.size, 0, f.size)
 	if err != nil {
 		return err
 	}
+
 	proxy.SetRoundTrip(roundTrip)
 	defer proxy.SetRoundTrip(0)
 	if err := f.launchRelay(ctx, binary); err != nil {
@@ -71,6 +76,7 @@ func (f *fleet) measureRestart(ctx context.Context, binary string, proxy *delay.
 	if err := f.relay.await(ctx, "every tenant", restartLimit, func() (bool, error) { return events.unseen() == 0, nil }); err != nil {
 		return err
 	}
+
 	waits := make([]time.Duration, f.size)
 	for i := range waits {
 		waits[i] = time.Duration(events.seen[i].Load()) - f.relay.started.Sub(events.began)
@@ -87,6 +93,7 @@ func (f *fleet) measureRollout(ctx context.Context, binary string) error {
 	if err := f.launchRelay(ctx, binary); err != nil {
 		return err
 	}
+
 	replaced := make(chan struct{})
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.Go(func() error {
@@ -100,6 +107,7 @@ func (f *fleet) measureRollout(ctx context.Context, binary string) error {
 		}
 		return old.stop()
 	})
+
 	var seconds []*timings
 	group.Go(func() error {
 		var afterwards *timings // the first events that only the new replica can publish
@@ -107,12 +115,14 @@ func (f *fleet) measureRollout(ctx context.Context, binary string) error {
 			if len(seconds)+1 >= int(rolloutLimit.Seconds()) {
 				return fmt.Errorf("the rolling restart has not finished after %v", rolloutLimit)
 			}
+
 			alone := false
 			select {
 			case <-replaced:
 				alone = true
 			default:
 			}
+
 			events, err := f.commit(groupCtx, f.size, 0, f.size)
 			if err != nil {
 				return err
@@ -127,6 +137,7 @@ func (f *fleet) measureRollout(ctx context.Context, binary string) error {
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
 	waits := make([]time.Duration, f.size)
 	for _, events := range seconds {
 		if err := f.awaitEvents(ctx, events); err != nil {
@@ -145,6 +156,7 @@ func (f *fleet) recordWaits(name, binary string, waits []time.Duration) {
 	if binary != f.binary {
 		name += " (--versus)"
 	}
+
 	slices.Sort(waits)
 	f.record(name+": first tenant", waits[0].Seconds(), "s")
 	f.record(name+": median tenant", waits[len(waits)/2].Seconds(), "s")

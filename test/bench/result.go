@@ -95,6 +95,7 @@ func (r *result) text() string {
 	var out strings.Builder
 	fmt.Fprintln(&out, r.about())
 	fmt.Fprintln(&out, "Repeated measurements are shown as median (minimum-maximum).")
+
 	for _, t := range r.tables() {
 		fmt.Fprintf(&out, "\n%s\n", t.title)
 		if t.note != "" {

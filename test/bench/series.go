@@ -92,6 +92,7 @@ func aggregate[T any](all []T, split func(T) (labels [2]string, values []float64
 		}
 		groups[labels] = append(groups[labels], values)
 	}
+
 	for _, labels := range order {
 		row := labels[:]
 		rounds := groups[labels]

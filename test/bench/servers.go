@@ -57,10 +57,12 @@ func (b *bench) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	b.self, err = os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
+
 	b.binary = b.prebuilt
 	if b.binary == "" {
 		b.binary = filepath.Join(b.folder.Path, "walrelay")
@@ -77,6 +79,7 @@ func (b *bench) open(ctx context.Context) (err error) {
 	if err := b.startKafka(ctx); err != nil {
 		return err
 	}
+
 	b.result.Machine = child.Machine() + ", shared by all processes, which connect through " + b.socket
 	b.result.Rows = b.rows
 	b.result.At = b.began.UTC().Format(time.RFC3339)
@@ -93,6 +96,7 @@ func (b *bench) startPostgres(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	b.binaries = binaries
 	b.result.PostgreSQL = fmt.Sprintf("PostgreSQL %d.%d", binaries.Major, binaries.Minor)
 	// Keep the data in memory and prevent automatic checkpoints, so that the disk does not dominate
@@ -145,15 +149,18 @@ func (b *bench) startApacheKafka(ctx context.Context, install *kraft.Install) (e
 			return err
 		}
 	}
+
 	b.kafkaDelay, err = delay.Listen()
 	if err != nil {
 		return err
 	}
+
 	options := []kraft.Option{kraft.With(b.listener(nearListener, "")), kraft.With(b.listener(distantListener, b.kafkaDelay.Addr()))}
 	if slices.Contains(b.only, drillSection) { // one incident is a missing ACL
 		options = append(options, kraft.Setting("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
 			kraft.Setting("allow.everyone.if.no.acl.found", "true"))
 	}
+
 	k, err := kraft.New(ctx, install, "", options...)
 	if err != nil {
 		return err
@@ -198,6 +205,7 @@ func (f *fake) Start(context.Context) error {
 	if f.running != nil {
 		o.Port = f.running.Port()
 	}
+
 	b, err := localdev.StartBroker(o)
 	if err != nil {
 		return err
@@ -255,6 +263,7 @@ func (b *bench) recordCount(ctx context.Context, topic string) (int64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("list end offsets of topic %s: %w", topic, err)
 	}
+
 	var n int64
 	ends.Each(func(o kadm.ListedOffset) { n += o.Offset })
 	return n, nil

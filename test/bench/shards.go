@@ -36,6 +36,7 @@ func (b *bench) shards(ctx context.Context) error {
 		{"walsender without rows, mark", "µs/row", "wal", "mark", shape{}, []int{2}, (*database).walsenderWithoutRows},
 		{"busiest walsender, mark with --hot", "µs/row", "wal", "mark", shape{hot: true}, []int{1, 2, 4}, (*database).busiestWalsender},
 	}
+
 	for round := range b.rounds {
 		var unsharded float64 // a case without the count 1 is compared with the case before it
 		for i, c := range cases {
@@ -44,6 +45,7 @@ func (b *bench) shards(ctx context.Context) error {
 				if err != nil {
 					return err
 				}
+
 				setting := fmt.Sprint("RELAY_SHARDS=", n)
 				limited, done := context.WithTimeout(ctx, 3*arriveWait)
 				var value float64
@@ -51,10 +53,12 @@ func (b *bench) shards(ctx context.Context) error {
 				if err == nil {
 					value, err = c.measure(d, limited, launch{url: d.url(), slot: d.name, mode: c.mode, after: c.after, env: []string{setting}}, n)
 				}
+
 				done()
 				if err := errors.Join(err, d.close()); err != nil {
 					return err
 				}
+
 				b.result.record(c.label+", "+setting, value, c.unit)
 				if n == 1 {
 					unsharded = value
@@ -74,11 +78,13 @@ func (d *database) shardedPollRate(ctx context.Context, r launch, _ int) (float6
 	if err != nil {
 		return 0, err
 	}
+
 	proxy, err := delay.Listen()
 	if err != nil {
 		return 0, err
 	}
 	defer proxy.Close()
+
 	proxy.To(u.Host)
 	u.Host = proxy.Addr()
 	r.url = u.String()
@@ -89,12 +95,14 @@ func (d *database) shardedPollRate(ctx context.Context, r launch, _ int) (float6
 	}
 	defer p.Kill()
 	defer d.deleteTopics(p.topic)
+
 	var rate float64
 	var total int64
 	for _, rows := range []int{shardWarmUpRows, d.rows / 5} {
 		if _, err := d.conn.Exec(ctx, insert("1", fmt.Sprint(rows), overrides{})); err != nil {
 			return 0, fmt.Errorf("insert rows: %w", err)
 		}
+
 		committed := time.Now()
 		total += int64(rows)
 		s, err := d.follow(ctx, p, total)
@@ -135,12 +143,14 @@ func (d *database) walsenderCPU(ctx context.Context, r launch, shards int, choos
 	if err := errors.Join(d.awaitTrue(ctx, first, caughtUp, shards), first.stop(), d.fill(ctx, d.rows, perTransaction, overrides{})); err != nil {
 		return 0, err
 	}
+
 	r.name = d.name + "_backlog"
 	p, err := d.start(ctx, r)
 	if err != nil {
 		return 0, err
 	}
 	defer p.Kill()
+
 	_, err = d.follow(ctx, p, int64(d.rows))
 	if err == nil && r.after == "mark" {
 		err = d.awaitTrue(ctx, p, "SELECT NOT EXISTS (SELECT FROM outbox WHERE published_at IS NULL)")
@@ -148,6 +158,7 @@ func (d *database) walsenderCPU(ctx context.Context, r launch, shards int, choos
 	if err := errors.Join(err, d.awaitTrue(ctx, p, caughtUp, shards)); err != nil {
 		return 0, err
 	}
+
 	var pid int
 	var times []time.Duration
 	rows, _ := d.conn.Query(ctx, "SELECT active_pid FROM pg_replication_slots WHERE database = current_database()")

@@ -32,6 +32,7 @@ func (d *database) sustain(ctx context.Context) error {
 	if err := d.slots(ctx, "mark"); err != nil {
 		return err
 	}
+
 	r := launch{url: d.url(), slot: d.slot("mark"), after: "mark"}
 	p, err := d.start(ctx, r)
 	if err != nil {
@@ -42,6 +43,7 @@ func (d *database) sustain(ctx context.Context) error {
 	if err := d.awaitRelay(ctx, r, p); err != nil {
 		return err
 	}
+
 	good := 0
 	for rate := firstRate; ; rate += rateStep {
 		l, err := d.measureLatency(ctx, p, rate, rowsPerCommit)
@@ -58,6 +60,7 @@ func (d *database) sustain(ctx context.Context) error {
 		d.result.record("sustained, 10 rows a transaction, mark", 0, "events/s")
 		return nil
 	}
+
 	last := d.duration
 	d.duration *= finalRunFactor
 	l, err := d.measureLatency(ctx, p, good, rowsPerCommit)
@@ -65,11 +68,13 @@ func (d *database) sustain(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	d.recordSustained(l)
 	peak, err := child.Peak(p.Pid())
 	if err != nil {
 		return errors.Join(err, p.checkRunning())
 	}
+
 	of := fmt.Sprintf(", %d rows a transaction, mark, for %v", rowsPerCommit, time.Duration(l.Seconds)*time.Second)
 	d.result.record("sustained"+of, l.Achieved, "events/s")
 	d.result.record("p50"+of, l.Relay.P50, "ms")
@@ -90,20 +95,24 @@ func holdRate(rate int) peerTrial {
 			return err
 		}
 		defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
+
 		l, err := d.measureLatency(ctx, proc, rate, rowsPerCommit)
 		if err != nil {
 			return err
 		}
+
 		d.recordSustained(l)
 		if _, err := d.awaitAllMarked(ctx, d.latencyEvents(rate)); err != nil {
 			return err
 		}
+
 		var marked, size float64
 		err = d.conn.QueryRow(ctx, `SELECT count(*) / extract(epoch FROM max(published_at) - min(created_at))::float8,
 			pg_total_relation_size('outbox')::float8 / count(*) FROM outbox`).Scan(&marked, &size)
 		if err != nil {
 			return fmt.Errorf("query the rate and the size of the table: %w", err)
 		}
+
 		peak, err := child.Peak(proc.Pid())
 		r.record("written", l.Achieved, "events/s")
 		r.record("marked", marked, "events/s")

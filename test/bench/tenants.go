@@ -44,10 +44,12 @@ func (b *bench) tenantCosts(ctx context.Context) error {
 	if err := d.slots(ctx, "s"); err != nil {
 		return errors.Join(err, d.close())
 	}
+
 	streamed, err := d.measure(ctx, launch{url: d.url(), slot: d.slot("s"), after: "mark"}, tenantRate)
 	if err := errors.Join(err, d.close()); err != nil {
 		return err
 	}
+
 	b.result.record("one streamed table: p50", streamed.Relay.P50, "ms")
 	b.result.record("one streamed table: p99", streamed.Relay.P99, "ms")
 	var previous *fleet
@@ -81,12 +83,14 @@ func (f *fleet) measureCosts(ctx context.Context) error {
 		connections, err = f.peakConnections(counting)
 		return err
 	})
+
 	err := f.runSteps(ctx, (*fleet).measureStartup, (*fleet).measureLoad, (*fleet).measureIdle,
 		(*fleet).measureIsolation, (*fleet).measureNewTenant, (*fleet).countSeries)
 	stop()
 	if err := errors.Join(err, group.Wait()); err != nil {
 		return err
 	}
+
 	peak, err := child.Peak(f.relay.Pid())
 	if err != nil {
 		return err
@@ -104,10 +108,12 @@ func (f *fleet) measureStartup(ctx context.Context) error {
 	if err := f.relay.await(ctx, "readiness", startupWait, func() (bool, error) { return f.ready(ctx), nil }); err != nil {
 		return err
 	}
+
 	f.record("start until ready", time.Since(f.relay.started).Seconds(), "s")
 	if err := f.relay.await(ctx, "the slot that wakes all tables", startupWait, f.wakesAll); err != nil {
 		return err
 	}
+
 	f.record("start until the WAL wakes every table", time.Since(f.relay.started).Seconds(), "s")
 	events, err := f.commit(ctx, f.size, 0, f.size)
 	if err != nil {
@@ -123,15 +129,18 @@ func (f *fleet) measureLoad(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	took := time.Since(began).Seconds()
 	after, _ := child.CPU(f.relay.Pid())
 	if err := f.awaitEvents(ctx, events); err != nil {
 		return err
 	}
+
 	f.loadedPeak, err = child.Peak(f.relay.Pid())
 	if err != nil {
 		return err
 	}
+
 	l := events.summary(len(events.sent) - f.measuredEvents())
 	f.record("achieved rate", float64(len(events.sent))/took, "events/s")
 	f.record("p50", l.P50, "ms")
@@ -155,15 +164,18 @@ func (f *fleet) measureIdle(ctx context.Context) (err error) {
 	if err := sleepUntil(ctx, time.Now().Add(f.warmUp)); err != nil {
 		return err
 	}
+
 	before, err := f.statements()
 	if err != nil {
 		return err
 	}
+
 	cpu, _ := child.CPU(f.relay.Pid())
 	began := time.Now()
 	if err := sleepUntil(ctx, began.Add(2*f.duration)); err != nil {
 		return err
 	}
+
 	after, err := f.statements()
 	if err != nil {
 		return err
@@ -171,6 +183,7 @@ func (f *fleet) measureIdle(ctx context.Context) (err error) {
 	if after == before {
 		return fmt.Errorf("the server's log %s has no new statement of role %s: they cannot be counted", f.pg.LogPath(), idleRole)
 	}
+
 	used, _ := child.CPU(f.relay.Pid())
 	took := time.Since(began).Seconds()
 	f.record("idle statements per 10 s", 10*float64(after-before)/took, "")
@@ -186,6 +199,7 @@ func (f *fleet) measureIsolation(ctx context.Context) error {
 		return err
 	}
 	defer f.deleteTopics(f.backlogTopic())
+
 	starts, err := f.admin.ListEndOffsets(ctx, f.backlogTopic())
 	if err != nil {
 		return fmt.Errorf("list end offsets: %w", err)
@@ -193,11 +207,13 @@ func (f *fleet) measureIsolation(ctx context.Context) error {
 	if err := f.pauseAndFill(ctx); err != nil {
 		return err
 	}
+
 	locker, err := pgx.Connect(ctx, f.adminURL())
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer locker.Close(context.WithoutCancel(ctx))
+
 	blocked, err := f.lockWithPendingRow(ctx, locker)
 	if err != nil {
 		return err
@@ -205,6 +221,7 @@ func (f *fleet) measureIsolation(ctx context.Context) error {
 	if err := f.commandWith(ctx, tenantTables, "resume", "--pipeline", tenantTable(backlogTenant)); err != nil {
 		return err
 	}
+
 	resumed := time.Now()
 	var drained time.Time
 	var events *timings
@@ -213,6 +230,7 @@ func (f *fleet) measureIsolation(ctx context.Context) error {
 		events, err = f.commit(groupCtx, f.measuredEvents(), backlogTenant+1, f.size)
 		return err
 	})
+
 	group.Go(func() error {
 		limited, cancel := context.WithTimeout(groupCtx, backlogWait)
 		defer cancel()
@@ -234,6 +252,7 @@ func (f *fleet) measureIsolation(ctx context.Context) error {
 	if _, err := locker.Exec(ctx, "ROLLBACK"); err != nil {
 		return fmt.Errorf("unlock the table: %w", err)
 	}
+
 	n := 0
 	for n < len(events.sent) && events.sent[n].Load() < int64(drained.Sub(events.began)) {
 		n++
@@ -241,6 +260,7 @@ func (f *fleet) measureIsolation(ctx context.Context) error {
 	if n == 0 {
 		return errors.New("the backlog was published before the load began: raise --rows")
 	}
+
 	l := events.part(0, n).summary(0)
 	f.record(fmt.Sprintf("p99 of the others, with a locked table and %d pending rows", f.backlogRows()), l.P99, "ms")
 	f.record("maximum of the others", l.Max, "ms")
@@ -260,6 +280,7 @@ func (f *fleet) measureNewTenant(ctx context.Context) error {
 	if err := f.commandWith(ctx, tenantTables, "migrate", "up", "--pipeline", tenantTable(f.size)); err != nil {
 		return err
 	}
+
 	event, err := f.commit(ctx, 1, f.size, f.size+1)
 	if err != nil {
 		return err

@@ -66,6 +66,7 @@ func (f *timings) summary(from int) percentiles {
 		us := (f.seen[i].Load() - f.sent[i].Load()) / 1000
 		_ = h.RecordValue(max(us, 1)) // cannot fail: arriveWait keeps values in range
 	}
+
 	ms := func(us int64) float64 { return float64(us) / 1000 }
 	return percentiles{
 		P50:  ms(h.ValueAtPercentile(50)),
@@ -90,6 +91,7 @@ func (b *bench) observe(ctx context.Context, topic string, events *timings, run 
 	if err != nil {
 		return fmt.Errorf("list end offsets: %w", err)
 	}
+
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	group, ctx := errgroup.WithContext(ctx)
@@ -108,6 +110,7 @@ func consume(ctx context.Context, addr string, from kadm.ListedOffsets, topics m
 		return fmt.Errorf("create a consumer: %w", err)
 	}
 	defer client.Close()
+
 	for ctx.Err() == nil {
 		fetches := client.PollFetches(ctx)
 		at := time.Now()
@@ -127,6 +130,7 @@ func sleepUntil(ctx context.Context, at time.Time) error {
 	if d <= 0 {
 		return ctx.Err()
 	}
+
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {

@@ -57,6 +57,7 @@ func (d *database) createRole(ctx context.Context, role string, o migrations.Opt
 		}
 		statements = append(statements, script)
 	}
+
 	if d.socket == secure {
 		statements = append(statements, harness.RequirePasswordSQL(role))
 	}
@@ -85,6 +86,7 @@ func (b *bench) createCertificate() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create the broker's certificate: %w", err)
 	}
+
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(certificate)
 	return &tls.Config{RootCAs: roots}, nil
@@ -111,6 +113,7 @@ func (b *bench) connectSettings() map[string]string {
 	if b.target.tls == nil {
 		return settings
 	}
+
 	for _, client := range []string{"", "producer.", "admin."} {
 		settings[client+"security.protocol"] = "SSL"
 		settings[client+"ssl.truststore.type"] = "PEM"

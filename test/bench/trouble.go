@@ -48,6 +48,7 @@ func (f *fleet) measureHealthy(ctx context.Context, trouble string) error {
 	if err != nil {
 		return err
 	}
+
 	l := events.summary(0)
 	f.record("p50 of the others while half "+trouble, l.P50, "ms")
 	f.record("p99 of the others while half "+trouble, l.P99, "ms")
@@ -84,15 +85,18 @@ func (f *fleet) measureLocked(ctx context.Context) error {
 		return err
 	}
 	defer f.deleteTopics(topic)
+
 	locker, err := pgx.Connect(ctx, f.adminURL())
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer locker.Close(context.WithoutCancel(ctx))
+
 	var tables []string
 	for i := range f.size / 2 {
 		tables = append(tables, tenantTable(i))
 	}
+
 	sql := "BEGIN; " + f.writeTroubled(func(int) string { return topic }) + "COMMIT; BEGIN; LOCK TABLE " + strings.Join(tables, ", ")
 	if _, err := locker.Exec(ctx, sql); err != nil {
 		return fmt.Errorf("lock the tables: %w", err)
@@ -100,10 +104,12 @@ func (f *fleet) measureLocked(ctx context.Context) error {
 	if err := f.measureHealthy(ctx, "are locked"); err != nil {
 		return err
 	}
+
 	var pending int
 	if err := locker.QueryRow(ctx, f.troubledPendingSQL()).Scan(&pending); err != nil {
 		return fmt.Errorf("count pending rows: %w", err)
 	}
+
 	f.record("locked tables with a pending row", float64(pending), "")
 	if _, err := locker.Exec(ctx, "ROLLBACK"); err != nil {
 		return fmt.Errorf("unlock the tables: %w", err)
@@ -119,11 +125,13 @@ func (f *fleet) measureUnreachable(ctx context.Context) error {
 		f.logf("skipping the unreachable partitions, which need Apache Kafka")
 		return nil
 	}
+
 	second, err := first.Join(ctx, failingBroker, kraft.With(f.listener(nearListener, "")), kraft.With(f.listener(distantListener, "")), kraft.ShortLived())
 	if err != nil {
 		return err
 	}
 	defer second.Close()
+
 	topic := func(tenant int) string { return fmt.Sprintf("%s.%d", f.relay.topic, tenant) }
 	req := kmsg.NewPtrCreateTopicsRequest()
 	names := []string(nil)
@@ -132,6 +140,7 @@ func (f *fleet) measureUnreachable(ctx context.Context) error {
 		req.Topics = append(req.Topics, kmsg.CreateTopicsRequestTopic{Topic: topic(i), NumPartitions: -1, ReplicationFactor: -1,
 			ReplicaAssignment: []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Replicas: []int32{failingBroker}}}})
 	}
+
 	resp, err := req.RequestWith(ctx, f.client)
 	for i := 0; err == nil && i < len(resp.Topics); i++ {
 		err = kerr.ErrorForCode(resp.Topics[i].ErrorCode)
@@ -162,6 +171,7 @@ func (b *bench) distantTenants(ctx context.Context) error {
 		return err
 	}
 	defer proxy.Close()
+
 	for _, workers := range b.poolWorkers {
 		proxy.SetRoundTrip(0) // the start of the sessions is not measured
 		configure := func(f *fleet) error { return f.connectThrough(proxy) }
@@ -174,12 +184,14 @@ func (b *bench) distantTenants(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
+
 			l := events.summary(len(events.sent) - f.measuredEvents())
 			name := fmt.Sprintf("PostgreSQL %v away, %d workers: ", postgresRoundTrip, workers)
 			f.record(name+"p50", l.P50, "ms")
 			f.record(name+"p99", l.P99, "ms")
 			return nil
 		}
+
 		f := &fleet{size: distantFleet, configure: configure, env: []string{"RELAY_POOL_WORKERS=" + strconv.Itoa(workers)}}
 		if err := b.withFleet(ctx, f, b.latencyEvents(tenantRate), (*fleet).measureStartup, measure); err != nil {
 			return err

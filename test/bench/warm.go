@@ -20,11 +20,13 @@ func (b *bench) warm(ctx context.Context) error {
 	if err := b.topic(ctx, warmTopic); err != nil {
 		return err
 	}
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(b.broker.Addr()), kgo.ProducerLinger(0), kgo.MaxBufferedRecords(1000))
 	if err != nil {
 		return fmt.Errorf("warm up: %w", err)
 	}
 	defer client.Close()
+
 	failed := make(chan error, 1)
 	value := make([]byte, warmBytes)
 	for i := range warmRecords {
@@ -37,9 +39,11 @@ func (b *bench) warm(ctx context.Context) error {
 			}
 		})
 	}
+
 	if err := client.Flush(ctx); err != nil {
 		return fmt.Errorf("warm up: %w", err)
 	}
+
 	b.deleteTopics(warmTopic)
 	select {
 	case err := <-failed:

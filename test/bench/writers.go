@@ -35,6 +35,7 @@ func (d *database) commitWith(ctx context.Context, writers int, f *timings, rate
 				return fmt.Errorf("connect a writer: %w", err)
 			}
 			defer conn.Close(context.WithoutCancel(ctx))
+
 			for !f.ended.Load() {
 				i := int(next.Add(int64(rowsPerCommit))) - rowsPerCommit
 				if i+rowsPerCommit > len(f.sent) {
@@ -43,12 +44,14 @@ func (d *database) commitWith(ctx context.Context, writers int, f *timings, rate
 				if err := sleepUntil(ctx, f.began.Add(due(i, rate))); err != nil {
 					return err
 				}
+
 				keys := make([]string, rowsPerCommit)
 				bodies := make([]string, rowsPerCommit)
 				for n := range rowsPerCommit {
 					keys[n] = strconv.Itoa((i + n) % 1000)
 					bodies[n] = string(d.body(i + n))
 				}
+
 				insert := `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) `
 				switch {
 				case d.messages && rowsPerCommit == 1:
@@ -61,6 +64,7 @@ func (d *database) commitWith(ctx context.Context, writers int, f *timings, rate
 				if err != nil {
 					return fmt.Errorf("commit event %d: %w", i, err)
 				}
+
 				for n := range rowsPerCommit {
 					f.markSent(i + n)
 				}
@@ -80,12 +84,14 @@ func (d *database) produceAll(ctx context.Context, f *timings, topic string) err
 		return fmt.Errorf("create a producer: %w", err)
 	}
 	defer client.Close()
+
 	pause := time.Second / time.Duration(d.baselineRate)
 	var failed atomic.Pointer[error]
 	for i := range f.sent {
 		if err := sleepUntil(ctx, f.began.Add(time.Duration(i)*pause+pause/2)); err != nil {
 			return err
 		}
+
 		record := &kgo.Record{Key: []byte(strconv.Itoa(i % 1000)), Value: body(i), Headers: baselineHeaders(), Timestamp: time.Now()}
 		f.markSent(i)
 		client.Produce(ctx, record, func(_ *kgo.Record, err error) {
@@ -94,6 +100,7 @@ func (d *database) produceAll(ctx context.Context, f *timings, topic string) err
 			}
 		})
 	}
+
 	if err := client.Flush(ctx); err != nil {
 		return fmt.Errorf("produce the baseline: %w", err)
 	}

@@ -56,6 +56,7 @@ func chaos(t *testing.T, mode, delivery string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var chosen []fault
 	for _, f := range kinds(mode) {
 		if which.MatchString(f.kind) {
@@ -65,6 +66,7 @@ func chaos(t *testing.T, mode, delivery string) {
 	if len(chosen) == 0 {
 		t.Fatalf("no kind of fault matches %q", *only)
 	}
+
 	kafka := harness.OwnKafka(t, harness.ViaProxy())
 	server := harness.Fresh(t, harness.Setting("logical_decoding_work_mem", "64kB")) // large transactions are sent in progress
 	w := newWorld(t, mode, delivery, *seed, server, kafka)
@@ -82,6 +84,7 @@ func chaos(t *testing.T, mode, delivery string) {
 		f.run(w, r)
 		w.checkRunning()
 	}
+
 	w.finish(healthy)
 	if err := w.end(); err != nil {
 		t.Fatal(err)

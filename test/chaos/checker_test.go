@@ -23,6 +23,7 @@ func ledgerWith(t *testing.T, n int) (*ledger, []oracle.Committed) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.file.Close() })
+
 	rows := make([]oracle.Committed, n)
 	for i := range rows {
 		rows[i] = oracle.Committed{EventID: outbox.EventID{byte(i + 1)}, RowID: int64(i + 1), Key: "k"}
@@ -55,6 +56,7 @@ func TestMissingEventIsNoticed(t *testing.T) {
 	if settled, _ := l.settled(3); settled || len(l.missing(3)) != 1 || l.missing(3)[0].RowID != 2 {
 		t.Errorf("missing %v", l.missing(3))
 	}
+
 	l.deleted(service+".order.placed", 1)
 	if settled, _ := l.settled(3); !settled {
 		t.Error("an event of a deleted topic is still awaited")
@@ -70,12 +72,14 @@ func TestDuplicateOfConfirmedEventIsDetected(t *testing.T) {
 		l.read(recordFor(row, int64(i), time.Now()), 0)
 	}
 	l.confirmed(2)
+
 	later := time.Now().Add(time.Second)
 	l.read(recordFor(rows[1], 3, later), 0)
 	l.read(recordFor(rows[2], 4, later), 0) // row 3 was not confirmed, so this duplicate is allowed
 	if found := l.confirmedBefore(); len(found) != 1 || found[0].RowID != 2 {
 		t.Errorf("found %v", found)
 	}
+
 	l.restarting()
 	if v := l.check(); len(v.confirmed) != 1 {
 		t.Errorf("a PostgreSQL restart excused a duplicate from the same relay: %v", v.excepted)
@@ -98,6 +102,7 @@ func TestStaleKeyAndUnexplainedDuplicateAreNoticed(t *testing.T) {
 	if v := l.check(); len(v.stale) != 1 {
 		t.Errorf("stale %v, exceptions %v", v.stale, v.excepted)
 	}
+
 	for kind, want := range map[string]int{"SIGTERM": 1, "PostgreSQL fast restart": 1, "kill -9": 0} {
 		e := &episode{kind: kind}
 		e.count(kind)
@@ -146,6 +151,7 @@ func TestSuspendedLeaderHasNoException(t *testing.T) {
 	if x := l.staleException(older, newest); x != unfenced {
 		t.Errorf("without a suspension: %q", x)
 	}
+
 	l.resuming(stoppedAt)
 	if x := l.staleException(older, newest); x != "" {
 		t.Errorf("after a suspension: %q", x)

@@ -37,6 +37,7 @@ func excessDuplicates(episodes []*episode, duplicates []duplicate) (excess []str
 		*episode
 		*event
 	}
+
 	total := map[*episode]int{}
 	copies := map[eventIn]int{}
 	for _, d := range duplicates {
@@ -44,14 +45,17 @@ func excessDuplicates(episodes []*episode, duplicates []duplicate) (excess []str
 		if d.previous.at.After(at) { // the earlier request arrived second
 			at = d.previous.at
 		}
+
 		next := sort.Search(len(episodes), func(i int) bool { return episodes[i].began.After(at) })
 		e := episodes[max(next-1, 0)]
 		causes := e.interruptions
+
 		// A restart can fall between the acknowledgement of a polled batch and its marks.
 		unmarked := d.previous.fromTable && d.previous.at.Sub(e.began).Abs() < time.Second
 		if d.changedLeader() || unmarked {
 			causes += e.restarts
 		}
+
 		total[e]++
 		copies[eventIn{e, d.event}]++
 		// Allow two duplicates of an event per fault, since a long fault can interrupt both relays.

@@ -19,6 +19,7 @@ func poisonRow(w *world, r *rand.Rand) {
 		what = "too large"
 		sql = `to_jsonb(repeat('x', 1100000)), NULL`
 	}
+
 	w.inject("poison row", "%s", what)
 	write := fmt.Sprintf(
 		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) SELECT 'Order', 'locked-k%d', 'OrderPlaced', %s RETURNING event_id",
@@ -28,11 +29,13 @@ func poisonRow(w *world, r *rand.Rand) {
 			e (event_id, aggregate_type, aggregate_id, event_type, payload, topic), pg_logical_emit_message(true, '%s', to_json(e)::text)`,
 			r.IntN(keys), sql, messagePrefix)
 	}
+
 	id := w.f.DB.Text(w.t, write)
 	w.poison = append(w.poison, id)
 	if !w.awaitBlockedBy(id) {
 		return
 	}
+
 	w.sustain(r, w.between(r, time.Second, 5*time.Second)) // may replace the leader; the key must stay blocked
 	w.f.DB.Exec(w.t, "UPDATE outbox_dead_letter SET letter_request = 'discard' WHERE event_id = '"+id+"'; "+
 		"SELECT pg_notify('walrelay_' || 'outbox'::regclass::oid::bigint || '_ask', '')")
@@ -45,6 +48,7 @@ func retriedRow(w *world, r *rand.Rand) {
 		AggregateType: "Order", AggregateID: fmt.Sprint("locked-k", r.IntN(keys)), EventType: "OrderPlaced",
 		Payload: `{"corrected": true}`, Headers: `{"trace": "retried"}`,
 	}
+
 	written := corrected
 	what := "illegal topic"
 	if r.IntN(2) == 0 {
@@ -63,6 +67,7 @@ func retriedRow(w *world, r *rand.Rand) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
+
 	id := writer.Committed()[0].EventID.String()
 	if !w.awaitBlockedBy(id) {
 		return

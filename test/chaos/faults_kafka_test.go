@@ -37,6 +37,7 @@ func deleteTopic(w *world, r *rand.Rand) {
 	w.inject("topic deleted", "recreated by the operator: %v", byOperator)
 	admin := kadm.NewClient(w.f.Kafka.DirectClient(w.t))
 	ctx := fixture.Within(w.t, fixture.Limit)
+
 	// Stall the relay's connection, so that the number of records on the topic is known.
 	w.f.Kafka.Proxy.Pause()
 	w.wait(time.Second)
@@ -44,6 +45,7 @@ func deleteTopic(w *world, r *rand.Rand) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
+
 	var records int64
 	ends.Each(func(o kadm.ListedOffset) { records += o.Offset })
 	deleted, err := admin.DeleteTopic(ctx, w.auditTopic())
@@ -53,6 +55,7 @@ func deleteTopic(w *world, r *rand.Rand) {
 	if err != nil {
 		w.t.Fatalf("delete topic %s: %v", w.auditTopic(), err)
 	}
+
 	w.stopAudit()
 	w.ledger.deleted(w.auditTopic(), int(records-w.ledger.consumedOffsets(w.auditTopic())))
 	w.f.Kafka.Proxy.Resume()

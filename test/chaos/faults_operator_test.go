@@ -49,6 +49,7 @@ func operatorFaults() []fault {
 			} else {
 				w.relay.Kill(w.t)
 			}
+
 			w.loseSlot()
 			if streaming {
 				w.f.Kafka.Proxy.Resume()
@@ -126,6 +127,7 @@ func markRefused(w *world, r *rand.Rand) {
 	starts := 1 + r.IntN(4)
 	w.inject("mark refused", "by a trigger, for %d starts", starts)
 	w.checkRunning()
+
 	w.f.DB.Exec(w.t, "CREATE OR REPLACE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE EXCEPTION 'events are never changed'; END$$; "+
 		"CREATE TRIGGER guard BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION refuse()")
 	refused := func() (records int) {
@@ -135,6 +137,7 @@ func markRefused(w *world, r *rand.Rand) {
 		}
 		return w.ledger.records()
 	}
+
 	for before := refused(); starts > 0; starts-- {
 		w.start()
 		if n := refused() - before; n > 0 {
@@ -154,11 +157,13 @@ func keepAndMark(w *world, r *rand.Rand) {
 		w.inject("keep and back to mark", "%s is rolled out", setting)
 		w.f.Setenv("RELAY_AFTER_PUBLISH", setting)
 		w.f.Setenv("RELAY_MODE", map[string]string{"keep": "wal", "mark": auto}[setting])
+
 		for range 2 {
 			w.terminate(true)
 			w.relay, w.peer = w.peer, w.relay
 			w.published(fixture.Within(w.t, recoverLimit), w.ledger.committed())
 		}
+
 		if setting == "mark" {
 			w.targetLeader()
 			w.wait(time.Duration(r.Int64N(int64(time.Second))))

@@ -85,6 +85,7 @@ func (w *world) restartPostgres(r *rand.Rand, mode localdev.Mode) {
 	} else if took := time.Since(began); took > stopLimit {
 		w.violated(harmless, "the server took %v for a %s shutdown", took, mode)
 	}
+
 	w.sustain(r, d)
 	if err := server.Start(w.t.Context()); err != nil {
 		w.t.Fatal(err)
@@ -102,6 +103,7 @@ func (w *world) holdOpen(r *rand.Rand, d time.Duration, statement string) {
 	if _, err := tx.Exec(ctx, statement); err != nil {
 		w.t.Fatal(err)
 	}
+
 	w.sustain(r, d)
 	if err := tx.Rollback(ctx); err != nil {
 		w.t.Fatal(err)
@@ -116,6 +118,7 @@ func longTransaction(w *world, r *rand.Rand) {
 	for i := range events {
 		events[i] = w.event(r, "slow", int(time.Since(w.began).Milliseconds())*1000+i)
 	}
+
 	ready := make(chan struct{})
 	ended := make(chan error, 1)
 	w.group.Go(func() error {
@@ -124,6 +127,7 @@ func longTransaction(w *world, r *rand.Rand) {
 		ended <- w.slow.CommitWhen(ctx, ready, events...)
 		return nil
 	})
+
 	w.sustain(r, d)
 	close(ready)
 	if err := <-ended; err != nil {

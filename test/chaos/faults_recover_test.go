@@ -23,6 +23,7 @@ func recoverSlot(w *world, r *rand.Rand) {
 	interrupted := fixture.Command(w.t, w.f.Environ(), args...)
 	w.wait(time.Duration(r.Int64N(int64(500 * time.Millisecond))))
 	interrupted.KillIfRunning(w.t)
+
 	complete := func() {
 		err := until(fixture.Within(w.t, recoverLimit), "walrelay slot recover succeeds", func() (bool, string) {
 			command := fixture.Command(w.t, w.f.Environ(), args...) // it fails while the Kafka transaction of the killed relay is open
@@ -32,6 +33,7 @@ func recoverSlot(w *world, r *rand.Rand) {
 			w.violated(progress, "%v", err)
 		}
 	}
+
 	complete()
 	w.dropSlot()
 	complete()

@@ -58,6 +58,7 @@ func (w *world) terminate(healthy bool) {
 	w.checkRunning()
 	// The signal handler may not be installed before the first log line.
 	fixture.Await(w.t, "the relay has logged its start", func() bool { return w.relay.Log() != "" })
+
 	began := time.Now()
 	w.relay.Terminate(w.t)
 	code := w.relay.Code(w.t)

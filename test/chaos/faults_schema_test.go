@@ -41,11 +41,13 @@ func (w *world) alter(r *rand.Rand, kind, change, revert string) {
 		w.relay.Kill(w.t)
 		w.awaitWrites(w.ledger.committed())
 	}
+
 	w.f.DB.Exec(w.t, "ALTER TABLE outbox "+change)
 	if down {
 		w.start()
 		w.peer = w.spawn()
 	}
+
 	n := w.ledger.committed()
 	w.sustain(r, d)
 	w.awaitWrites(n)

@@ -19,9 +19,11 @@ func splitAndMerge(w *world, r *rand.Rand) {
 	if w.f.DB.Text(w.t, "SELECT current_setting('server_version_num')::int < 150000") == "t" {
 		environ = append(environ, "RELAY_MODE=polling") // PostgreSQL 14 has no row filters
 	}
+
 	replicas := []*fixture.Binary{fixture.Command(w.t, environ, "run"), fixture.Command(w.t, environ, "run")}
 	owner := append(slices.Clone(environ), "DATABASE_URL_FILE=", "DATABASE_URL="+w.readsFrom) // reshard creates publications
 	w.reshard(owner, count)
+
 	for i, replica := range replicas {
 		w.published(fixture.Within(w.t, recoverLimit), w.ledger.committed())
 		w.inject("kill -9", "of a sharded replica")
@@ -35,6 +37,7 @@ func splitAndMerge(w *world, r *rand.Rand) {
 	w.terminateBackends(sqlClient)
 	interrupted.Code(w.t)
 	w.reshard(owner, 1)
+
 	for _, replica := range replicas {
 		replica.Kill(w.t)
 	}

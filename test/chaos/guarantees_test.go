@@ -40,6 +40,7 @@ func (w *world) finish(healthy bool) {
 	if err := w.endWrites(); err != nil {
 		w.t.Fatal(err)
 	}
+
 	w.log("the writers have stopped")
 	if began := time.Now(); healthy && w.drained() {
 		w.lag = time.Since(began)
@@ -47,6 +48,7 @@ func (w *world) finish(healthy bool) {
 		w.checkStatusPage()
 	}
 	w.checkRunning()
+
 	w.peer.Stop(w.t)
 	w.relay.Terminate(w.t)
 	if code := w.relay.Code(w.t); code != 0 && healthy {
@@ -63,6 +65,7 @@ func (w *world) drained() bool {
 	if !w.published(ctx, w.ledger.committed()) {
 		return false
 	}
+
 	err := until(ctx, "every row is marked", func() (bool, string) {
 		w.checkRunning()
 		n := w.f.DB.Text(w.t, unmarked)
@@ -94,6 +97,7 @@ func (l *ledger) check() checkResult {
 			newest[stream{e.topic, e.Key}] = e
 		}
 	}
+
 	v := checkResult{Result: oracle.Check(committed, l.mu.consumed), excepted: map[exception]int{}}
 	add := func(violations *[]string, why exception, events ...*event) {
 		if why != "" {
@@ -102,6 +106,7 @@ func (l *ledger) check() checkResult {
 		}
 		*violations = append(*violations, fmt.Sprint(events))
 	}
+
 	for _, c := range v.Lost {
 		e := l.mu.events[c.EventID]
 		if e.unreadAtDeletion && v.destroyed < l.mu.destroyed { // the guarantees depend on Kafka's durability
@@ -110,6 +115,7 @@ func (l *ledger) check() checkResult {
 			add(&v.lost, "", e)
 		}
 	}
+
 	for _, s := range v.Swapped {
 		older := l.mu.events[s.Late.EventID]
 		newer := l.mu.events[s.Before.EventID]
@@ -117,6 +123,7 @@ func (l *ledger) check() checkResult {
 			add(&v.swapped, "", older, newer)
 		}
 	}
+
 	for _, c := range v.Stale {
 		older := l.mu.events[c.EventID]
 		newer := newest[stream{older.topic, older.Key}]
@@ -124,6 +131,7 @@ func (l *ledger) check() checkResult {
 			add(&v.stale, l.staleException(older, newer), older, newer)
 		}
 	}
+
 	for _, d := range l.confirmedBefore() {
 		add(&v.confirmed, l.confirmedException(d), d.event)
 	}
@@ -146,6 +154,7 @@ func (w *world) checkGuarantees() checkResult {
 	}
 	l.mu.Unlock()
 	v := l.check()
+
 	expectNone := func(guarantee, what string, violations []string) {
 		if len(violations) > 0 {
 			w.violated(guarantee, "%d %s: %s", len(violations), what, first(violations))
@@ -180,6 +189,7 @@ func (w *world) compareTable() {
 			known[e.EventID] = true
 		}
 	}
+
 	inTable := 0
 	for _, row := range w.f.Rows(w.t) {
 		if slices.Contains(w.poison, row.EventID.String()) {
@@ -219,15 +229,18 @@ func (w *world) report(v checkResult, servers string) {
 		total += w.faults[kind]
 		faults = append(faults, fmt.Sprintf("%s %d", kind, w.faults[kind]))
 	}
+
 	records := len(l.mu.consumed)
 	fmt.Fprintf(w.out, "\nRELAY_MODE=%s, RELAY_DELIVERY=%s, seed %d: %s, %v\n", w.mode, w.delivery, w.seed, servers, time.Since(w.began).Round(time.Second))
 	fmt.Fprintf(w.out, "  %d faults: %s\n", total, strings.Join(faults, ", "))
 	fmt.Fprintf(w.out, "  %d events written, %d records on Kafka, %d relays started\n", len(l.mu.order), records, len(w.spawned))
 	fmt.Fprintf(w.out, "  unknown outcomes: %d rows whose COMMIT was not answered were committed, %d were not\n", l.mu.unknown.committed, l.mu.unknown.not)
 	fmt.Fprintf(w.out, "  %d unread records were deleted with their topic, %d poison rows were discarded\n", v.destroyed, len(w.poison))
+
 	for _, why := range exceptions {
 		fmt.Fprintf(w.out, "  exception %q (%s, %s): %d\n", why, w.mode, w.delivery, v.excepted[why])
 	}
+
 	notes := map[string]string{
 		delivered:         fmt.Sprintf("lost %d", len(v.lost)),
 		noEarlyAck:        fmt.Sprintf("the slot was compared with the table %d times", w.mu.samples),
@@ -247,6 +260,7 @@ func (w *world) report(v checkResult, servers string) {
 	if keeps(w.mode) {
 		notes[noEarlyAck] = "no row is marked, so only a loss would show it"
 	}
+
 	for _, guarantee := range []string{
 		delivered, noEarlyAck, ordered, endsWithNewest, boundedDuplicates, faithful, progress, boundedMemory, nothingDropped, harmless, accurateStatus,
 	} {
@@ -259,6 +273,7 @@ func (w *world) report(v checkResult, servers string) {
 		}
 		fmt.Fprintf(w.out, "  %-20s %-6s %s\n", guarantee, state, notes[guarantee])
 	}
+
 	if w.t.Failed() {
 		w.t.Logf("the same schedule again: go test ./test/chaos -v -timeout 1h -chaos.mode=%s -chaos.delivery=%s -chaos.seed=%d -chaos.for=%v",
 			w.mode, w.delivery, w.seed, *duration)

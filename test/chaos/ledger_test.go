@@ -160,10 +160,12 @@ func (l *ledger) read(r *kgo.Record, generation int) {
 	if l.mu.offsets[r.Topic] == nil {
 		l.mu.offsets[r.Topic] = map[int32]int64{}
 	}
+
 	l.mu.offsets[r.Topic][r.Partition] = r.Offset + 1
 	if r.Attrs.IsControl() {
 		return // a transaction marker
 	}
+
 	where := fmt.Sprintf("%s %d/%d", r.Topic, r.Partition, r.Offset)
 	id, ok := harness.EventIDOf(r)
 	e := l.mu.events[id]
@@ -171,13 +173,16 @@ func (l *ledger) read(r *kgo.Record, generation int) {
 		l.mu.unexpected = append(l.mu.unexpected, where)
 		return
 	}
+
 	l.mu.consumed = append(l.mu.consumed, oracle.Consumed{
 		EventID: id, Topic: r.Topic, Key: string(r.Key), Partition: r.Partition, Offset: int64(generation)*generationStride + r.Offset,
 	})
+
 	trace, _ := harness.HeaderOf(r, "trace")
 	if r.Topic != e.topic || string(r.Key) != e.Key || trace != e.trace || maphash.Bytes(l.seed, r.Value) != e.value {
 		l.mu.mismatched = append(l.mu.mismatched, fmt.Sprintf("%s at %s: key %q, trace %q, value %.60q", id, where, r.Key, trace, r.Value))
 	}
+
 	_, streamed := harness.HeaderOf(r, "position")
 	e.copies = append(e.copies, record{at: r.Timestamp, offset: r.Offset, producer: r.ProducerID, fromTable: !streamed})
 	if n := len(e.copies); n > 1 {
@@ -257,6 +262,7 @@ func (l *ledger) confirmedBefore() (all []duplicate) {
 	for i, e := range l.mu.order {
 		index[e] = i
 	}
+
 	for _, r := range l.mu.duplicates {
 		// Confirmations are cumulative, so only the last one before the duplicate matters.
 		i, _ := slices.BinarySearchFunc(l.mu.confirmations, r.again.at, func(m confirmation, t time.Time) int { return m.at.Compare(t) })
@@ -291,6 +297,7 @@ func (l *ledger) deleted(topic string, unread int) {
 	if unread <= 0 {
 		return
 	}
+
 	l.mu.destroyed += unread
 	for _, e := range l.mu.events {
 		if e.topic == topic && len(e.copies) == 0 {

@@ -48,6 +48,7 @@ func (w *world) monitorSession(ctx context.Context) {
 		defer cancel()
 		conn.Close(closing)
 	}()
+
 	var open []sample // not yet confirmed by the slot, oldest first
 	for {
 		if open, err = w.sample(ctx, conn, open); err != nil {
@@ -74,6 +75,7 @@ func (w *world) sample(ctx context.Context, conn *pgx.Conn, open []sample) ([]sa
 		w.f.Slot).Scan(&slot); err != nil {
 		return nil, err
 	}
+
 	for len(open) > 0 && open[0].lsn <= slot {
 		left, err := w.unmarked(ctx, conn, "id = ANY ($1)", open[0].rows)
 		if err != nil {
@@ -82,6 +84,7 @@ func (w *world) sample(ctx context.Context, conn *pgx.Conn, open []sample) ([]sa
 		if len(left) > 0 {
 			w.violated(noEarlyAck, "the slot has confirmed %s, rows committed before %s are not marked: %v", slot, open[0].lsn, left[:min(len(left), 5)])
 		}
+
 		w.mu.Lock()
 		w.mu.samples++
 		w.mu.Unlock()
@@ -90,6 +93,7 @@ func (w *world) sample(ctx context.Context, conn *pgx.Conn, open []sample) ([]sa
 	if len(open) == maxSamples {
 		return open, nil
 	}
+
 	rows, err := w.unmarked(ctx, conn, "$1::bigint[] IS NULL", nil)
 	if err != nil {
 		return nil, err

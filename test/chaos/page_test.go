@@ -11,6 +11,7 @@ import (
 func (w *world) checkStatusPage() {
 	held := w.f.DB.Text(w.t, "SELECT count(*) FROM outbox_dead_letter WHERE letter_done_at IS NULL")
 	want := fmt.Sprintf("0 rows are pending, %s are dead-lettered", held)
+
 	// After a slow query, the relay may not sample for a minute.
 	err := until(fixture.Within(w.t, 2*fixture.Limit),
 		"the status page shows: "+want, func() (bool, string) {
@@ -21,10 +22,12 @@ func (w *world) checkStatusPage() {
 			if s.Pending == nil {
 				return false, "nothing is known of the table"
 			}
+
 			rows := 0
 			for _, a := range s.Aside {
 				rows += int(a.Rows)
 			}
+
 			got := fmt.Sprintf("%d rows are pending, %d are dead-lettered", *s.Pending, rows)
 			if records := w.ledger.records(); s.Published > int64(records) {
 				return false, fmt.Sprintf("%s, %d events are published, and %d records are on Kafka", got, s.Published, records)

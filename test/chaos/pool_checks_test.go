@@ -28,6 +28,7 @@ func (w *fleet) awaitDelivery() {
 			missing[e.EventID] = e
 		}
 	}
+
 	seen := 0
 	_, err := w.f.Consumer(w.t).Until(fixture.Within(w.t, recoverLimit), func(all []*kgo.Record) bool {
 		for _, r := range oracle.FromRecords(all[seen:]) {
@@ -64,10 +65,12 @@ func (w *fleet) checkFleet() {
 	for _, tn := range w.tenants() {
 		w.f.DB.Eventually(fixture.Within(w.t, recoverLimit), w.t, "0", "SELECT count(*) FROM "+tn.schemaLocked()+".outbox WHERE published_at IS NULL")
 	}
+
 	for _, replica := range w.replicas {
 		replica.Stop(w.t)
 	}
 	w.f.DB.Eventually(fixture.Within(w.t, recoverLimit), w.t, "0 streaming, 1 inactive, 0 temporary", slotCounts)
+
 	for _, replica := range w.started {
 		for line := range strings.Lines(replica.Log()) {
 			if strings.Contains(line, "WAL gap") || strings.Contains(line, "panic") {
@@ -87,6 +90,7 @@ func (w *fleet) checkRecords() {
 		schema, _ := harness.HeaderOf(r, "tenant")
 		published[id] = append(published[id], schema)
 	}
+
 	var committed []oracle.Committed
 	for _, e := range events {
 		if e.required() || published[e.EventID] != nil {

@@ -74,6 +74,7 @@ func (w *fleet) createTenants(schemas ...string) {
 	if code := fixture.Command(w.t, append(w.f.Environ(), w.settings...), "migrate", "up").Code(w.t); code != 0 {
 		w.t.Fatalf("migrate up: exit code %d", code)
 	}
+
 	w.f.Grant(w.t, w.settings...)
 	for _, schema := range schemas {
 		tn := &tenant{id: w.f.DB.Text(w.t, "SELECT '"+schema+".outbox'::regclass::oid")}
@@ -97,6 +98,7 @@ func (w *fleet) dropTenant(tn *tenant) string {
 		}
 		return err
 	})
+
 	tn.mu.dropped = true
 	w.freed = append(w.freed, schema)
 	w.mu.Lock()
@@ -126,6 +128,7 @@ func (w *fleet) swapTenants(a, b *tenant) (nameA, nameB string) {
 	defer a.mu.Unlock()
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	nameA = a.schemaLocked()
 	nameB = b.schemaLocked()
 	w.execSchemaChange(renameSQL(nameA, "swapping") + renameSQL(nameB, nameA) + renameSQL("swapping", nameB))
@@ -147,6 +150,7 @@ func (w *fleet) changeSchema(change func(context.Context, pgx.Tx) error) {
 	ctx := fixture.Within(w.t, recoverLimit)
 	conn := w.f.DB.Connect(w.t)
 	defer conn.Close(ctx)
+
 	err := until(ctx, "the schema is changed", func() (bool, string) {
 		err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error { return change(ctx, tx) })
 		return err == nil, fmt.Sprint(err)
@@ -177,18 +181,21 @@ func (w *fleet) commit(ctx context.Context, conn *pgx.Conn, tn *tenant, key stri
 	if tn.mu.dropped {
 		return nil
 	}
+
 	events := make([]tenantEvent, n)
 	ids := make([]string, n)
 	for i := range events {
 		events[i] = tenantEvent{oracle.Committed{EventID: oracle.NewID(), Key: key}, tn, len(tn.mu.names) - 1}
 		ids[i] = events[i].EventID.String()
 	}
+
 	// A prepared statement could still refer to the table that had this name before a swap.
 	_, err := conn.Exec(ctx, "INSERT INTO "+tn.schemaLocked()+`.outbox (event_id, aggregate_type, aggregate_id, event_type, payload)
 		SELECT id, 'Order', $2, 'Created', '{}' FROM unnest($1::uuid[]) WITH ORDINALITY AS e (id, n) ORDER BY n`, pgx.QueryExecModeExec, ids, key)
 	if err != nil {
 		return err
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mu.events = append(w.mu.events, events...)

@@ -49,15 +49,18 @@ func poolChaos(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	chosen := slices.DeleteFunc(poolFaults(), func(f poolFault) bool { return !which.MatchString(f.kind) })
 	if len(chosen) == 0 {
 		t.Fatalf("no kind of fault matches %q", *only)
 	}
+
 	w := newFleet(t)
 	length := *duration
 	if length < longRun {
 		length /= 4 // there are few kinds of fault, and none is an outage
 	}
+
 	stopWrites := w.startWriters()
 	r := rand.New(rand.NewPCG(*seed, 0))
 	for step := 0; step < len(chosen) || time.Since(w.began) < length; step++ {
@@ -72,6 +75,7 @@ func poolChaos(t *testing.T) {
 		time.Sleep(time.Duration(r.Int64N(int64(time.Second))))
 	}
 	w.awaitSlots()
+
 	stopWrites()
 	w.awaitDelivery()
 	w.checkFleet()
@@ -83,10 +87,12 @@ func newFleet(t *testing.T) *fleet {
 	w.settings = []string{"REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "RELAY_MODE=auto", "REPLICATION_SLOT_BUDGET=1",
 		"OUTBOX_TABLES=t_*.outbox", "ROUTER_TOPIC={service}.events", "ROUTER_HEADERS=tenant={schema}", "KAFKA_TOPIC_PARTITIONS=3"}
 	w.log("pool, seed %d: PostgreSQL %s, %s", *seed, w.f.DB.Text(t, "SHOW server_version"), w.f.Kafka.What)
+
 	schemas := make([]string, initialTenants)
 	for i := range schemas {
 		schemas[i] = w.newName()
 	}
+
 	w.createTenants(schemas...)
 	for i := range w.replicas {
 		w.restart(i)
@@ -120,6 +126,7 @@ func (w *fleet) startWriters() (stop func()) {
 		conn := w.f.DB.Connect(w.t)
 		group.Go(func() error { return w.write(ctx, conn, number) })
 	}
+
 	stop = sync.OnceFunc(func() {
 		cancel()
 		if err := group.Wait(); err != nil {

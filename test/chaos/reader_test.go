@@ -39,6 +39,7 @@ func (w *world) consume(generation int, opts ...kgo.Opt) (stop func()) {
 		}
 		return nil
 	})
+
 	return func() {
 		cancel()
 		<-ended
@@ -53,6 +54,7 @@ func (w *world) readToEnd(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list topics: %w", err)
 	}
+
 	topics.FilterInternal()
 	ends, err := admin.ListEndOffsets(ctx, topics.Names()...)
 	if err == nil {
@@ -61,12 +63,14 @@ func (w *world) readToEnd(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("ask for the ends of the topics: %w", err)
 	}
+
 	want := map[string]int64{}
 	ends.Each(func(o kadm.ListedOffset) {
 		if strings.HasPrefix(o.Topic, w.f.Service+".") {
 			want[o.Topic] += o.Offset
 		}
 	})
+
 	return until(ctx, "every record was read", func() (bool, string) {
 		for topic, n := range want {
 			if got := w.ledger.consumedOffsets(topic); got < n {

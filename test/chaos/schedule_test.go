@@ -60,6 +60,7 @@ func kinds(mode string) []fault {
 	if !keeps(mode) {
 		all = append(all, shardFaults()...)
 	}
+
 	return slices.DeleteFunc(all, func(f fault) bool {
 		needsSlot := f.scope == slot || f.scope == marksAndSlot
 		needsMarks := f.scope == marks || f.scope == marksAndSlot
@@ -91,11 +92,13 @@ func (s *schedule) next() (fault, *rand.Rand) {
 				then = append(then, f)
 			}
 		}
+
 		for _, part := range [][]fault{first, then} {
 			r.Shuffle(len(part), func(i, j int) { part[i], part[j] = part[j], part[i] })
 			s.waiting = append(s.waiting, part...)
 		}
 	}
+
 	f := s.waiting[0]
 	s.waiting = s.waiting[1:]
 	s.step++

@@ -100,6 +100,7 @@ func newWorld(t *testing.T, mode, delivery string, seed uint64, server *harness.
 	if mode == messages {
 		settings = append(settings, fixture.Set("REPLICATION_MESSAGE_PREFIX", messagePrefix))
 	}
+
 	w.f = fixture.New(t, append(settings, fixture.On(server), fixture.To(kafka), fixture.Notify(),
 		fixture.Set("REPLICATION_RETRY_INTERVAL", "2s"), fixture.Set("RELAY_SWEEP_INTERVAL", "5s"))...)
 	w.f.Setenv("RELAY_DELIVERY", w.delivery)
@@ -181,6 +182,7 @@ func (w *world) begin() {
 			w.t.Error(err)
 		}
 	})
+
 	w.start()
 	w.relay.Ready(w.t)
 	w.peer = w.spawn()
@@ -189,6 +191,7 @@ func (w *world) begin() {
 	if w.mode != polling && !keeps(w.mode) { // it compares the slot with the marked rows
 		w.group.Go(func() error { return w.monitorSlot(w.ctx) })
 	}
+
 	w.slow = w.writer()
 	for n := range writers {
 		writer := w.writer()
@@ -269,6 +272,7 @@ func (w *world) published(ctx context.Context, n int) bool {
 		if settled {
 			return true
 		}
+
 		select {
 		case <-moved:
 		case <-time.After(time.Second): // the relay may have exited
@@ -292,14 +296,17 @@ func (w *world) marked(events []*event) (all []*event) {
 	if len(events) == 0 {
 		return nil
 	}
+
 	ids := make([]string, len(events))
 	for i, e := range events {
 		ids[i] = strconv.FormatInt(e.RowID, 10)
 	}
+
 	text := w.f.DB.Text(w.t,
 		fmt.Sprintf(
 			"SELECT ',' || coalesce(string_agg(id::text, ','), '') || ',' FROM outbox WHERE published_at < clock_timestamp() - interval '%d s' AND id IN (%s)",
 			readLimit/time.Second, strings.Join(ids, ",")))
+
 	for i, e := range events {
 		if strings.Contains(text, ","+ids[i]+",") {
 			all = append(all, e)
@@ -313,6 +320,7 @@ func (w *world) confirmed(ctx context.Context) bool {
 	if w.mode == polling {
 		return w.settled(ctx)
 	}
+
 	n := w.ledger.committed()
 	written := w.f.DB.Text(w.t, "SELECT pg_current_wal_lsn()")
 	err := until(ctx, "the slot has confirmed "+written, func() (bool, string) {

@@ -45,6 +45,7 @@ func (w *world) write(ctx context.Context, writer *oracle.Writer, number int) er
 			ownKeys: fmt.Sprint("w", number), lockedKeys: "locked",
 			expiringKeys: fmt.Sprint("expiring", period), racingKeys: fmt.Sprint("racing", period),
 		}[sharing]
+
 		events := make([]oracle.Event, size(r))
 		for i := range events {
 			events[i] = w.event(r, prefix, n)
@@ -53,6 +54,7 @@ func (w *world) write(ctx context.Context, writer *oracle.Writer, number int) er
 		if err := w.commit(ctx, writer, sharing, events); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Duration(10+r.IntN(90)) * time.Millisecond):
@@ -94,6 +96,7 @@ func (w *world) commit(ctx context.Context, writer *oracle.Writer, sharing int, 
 		defer journal.unlock()
 		writer.SetJournal(journal)
 	}
+
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitLimit)
 	defer cancel()
 	write := func() error { return writer.Commit(ctx, events...) }
@@ -126,11 +129,13 @@ func (w *world) event(r *rand.Rand, writer string, n int) oracle.Event {
 	if r.IntN(500) == 0 {
 		pad = 100_000
 	}
+
 	e := oracle.Event{
 		AggregateType: "Order", AggregateID: fmt.Sprintf("%s-k%d", writer, n%keys), EventType: "OrderPlaced",
 		Payload: fmt.Sprintf(`{"n": %d, "pad": "%s", "writer": "%s"}`, n, strings.Repeat("x", pad), writer),
 		Headers: fmt.Sprintf(`{"trace": "%s-%d"}`, writer, n),
 	}
+
 	switch n % 8 {
 	case 0, 1:
 		e.EventType = "OrderPaid"

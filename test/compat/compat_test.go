@@ -40,22 +40,26 @@ func TestRecordings(t *testing.T) {
 			}
 		}
 	}
+
 	partitions := partitionCount(lines)
 	page, err := os.ReadFile("../../docs/migrate/from-debezium.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	counts := make(map[result]int)
 	reasons := make(map[string]int)
 	for _, l := range lines {
 		if l.TaskState != nil {
 			continue
 		}
+
 		outcome, reason, err := compare(&l, failed[l.Config], partitions)
 		if err != nil {
 			t.Errorf("%s %s: %v\n\tstatement %s", l.at, l.Config, err, l.Statement)
 			continue
 		}
+
 		counts[outcome]++
 		if reason != "" {
 			reasons[reason]++
@@ -64,9 +68,11 @@ func TestRecordings(t *testing.T) {
 			}
 		}
 	}
+
 	for _, outcome := range []result{equal, nothing, different, stopped} {
 		t.Logf("%4d %s", counts[outcome], outcome)
 	}
+
 	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
 		t.Logf("%4d    %s", reasons[reason], reason)
 	}
@@ -89,6 +95,7 @@ func compare(l *line, failure string, partitions int) (outcome result, reason st
 	if len(l.Records) > 1 {
 		return "", "", fmt.Errorf("the row gave %d records", len(l.Records))
 	}
+
 	rec, err := route(l)
 	if len(l.Records) == 0 {
 		if _, unknown := errors.AsType[*unknownProperty](err); unknown {
@@ -99,6 +106,7 @@ func compare(l *line, failure string, partitions int) (outcome result, reason st
 	if err != nil {
 		return "", "", err
 	}
+
 	want := l.Records[0]
 	want.Headers = slices.DeleteFunc(slices.Clone(want.Headers), func(h header) bool { return strings.HasPrefix(h.Name, "__debezium.context.") })
 	problems := diff(rec, &want, partitions)
@@ -118,6 +126,7 @@ func route(l *line) (*router.Record, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var cfg struct {
 		Router router.Config
 		Outbox outbox.Config
@@ -125,10 +134,12 @@ func route(l *line) (*router.Record, error) {
 	if err := env.ParseWithOptions(&cfg, env.Options{Environment: vars}); err != nil {
 		return nil, err
 	}
+
 	r, err := router.New(cfg.Router, "shop")
 	if err != nil {
 		return nil, err
 	}
+
 	requested := r.Columns()
 	for _, name := range requested {
 		if !slices.ContainsFunc(columns, func(c column) bool { return c.name == name }) {
@@ -137,6 +148,7 @@ func route(l *line) (*router.Record, error) {
 			}
 		}
 	}
+
 	ev, err := event(l, columns, cfg.Outbox.Columns, requested)
 	if err != nil {
 		return nil, err
@@ -151,6 +163,7 @@ func diff(got *router.Record, want *record, partitions int) []string {
 	report := func(what string, got, want any) {
 		problems = append(problems, fmt.Sprintf("%s\n\t\tgot  %v\n\t\twant %v", what, got, want))
 	}
+
 	same := func(what string, got, want []byte) {
 		if !bytes.Equal(got, want) || (got == nil) != (want == nil) {
 			report(what, shown(got), shown(want))
@@ -159,17 +172,20 @@ func diff(got *router.Record, want *record, partitions int) []string {
 	if got.Topic != want.Topic {
 		report("topic", got.Topic, want.Topic)
 	}
+
 	same("key", got.Key, content(want.Key, want.KeyB64))
 	same("value", got.Value, content(want.Value, want.ValueB64))
 	if len(got.Headers) != len(want.Headers) {
 		report("number of headers", len(got.Headers), len(want.Headers))
 	}
+
 	for i := range min(len(got.Headers), len(want.Headers)) {
 		if got.Headers[i].Key != want.Headers[i].Name {
 			report("name of a header", got.Headers[i].Key, want.Headers[i].Name)
 		}
 		same("header "+want.Headers[i].Name, got.Headers[i].Value, content(want.Headers[i].Value, want.Headers[i].ValueB64))
 	}
+
 	if !got.Timestamp.IsZero() && got.Timestamp.UnixMilli() != want.Timestamp {
 		report("timestamp", got.Timestamp.UnixMilli(), want.Timestamp)
 	}

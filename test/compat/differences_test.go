@@ -34,6 +34,7 @@ func intendedDifference(l *line, got *router.Record, want *record, partitions in
 		change(&g, &w)
 		return len(diff(&g, &w, partitions)) == 0
 	}
+
 	value := content(want.Value, want.ValueB64)
 	if without(func(got *router.Record, want *record) {
 		if want.Value != nil && address.MatchString(*want.Value) && got.Value != nil {
@@ -50,6 +51,7 @@ func intendedDifference(l *line, got *router.Record, want *record, partitions in
 	if propertyOf(l, "expand.json.payload") == "true" && equalJSON(got.Value, value) && without(func(got *router.Record, _ *record) { got.Value = value }) {
 		return fieldOrder
 	}
+
 	var quoted string
 	if propertyOf(l, "expand.json.payload") == "true" && json.Unmarshal(value, &quoted) == nil && equalJSON(got.Value, []byte(quoted)) &&
 		without(func(got *router.Record, _ *record) { got.Value = value }) {

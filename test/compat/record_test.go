@@ -44,6 +44,7 @@ func scenarios() []scenario {
 	asJSON := func(more ...string) []string {
 		return append(more, "value.converter="+jsonConverter, "value.converter.schemas.enable=false")
 	}
+
 	return []scenario{
 		{"defaults", "jsonb", documents, nil},
 		{"quoted", "text", documents, asJSON("key.converter="+jsonConverter, "key.converter.schemas.enable=false")},
@@ -70,6 +71,7 @@ func TestRecordingMatchesDebezium(t *testing.T) {
 	if err != nil {
 		harness.Skip(t, t.Name(), err.Error())
 	}
+
 	kafka := harness.OwnKafka(t) // private, because the fixed topic names could collide
 	db := harness.Postgres(t).Database(t)
 	worker, err := debezium.New(t.Context(), install, debezium.Options{
@@ -79,6 +81,7 @@ func TestRecordingMatchesDebezium(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer worker.Close()
+
 	var got bytes.Buffer
 	for _, s := range scenarios() {
 		for _, l := range s.record(t, db, kafka, worker) {
@@ -87,6 +90,7 @@ func TestRecordingMatchesDebezium(t *testing.T) {
 			}
 		}
 	}
+
 	if *update {
 		if err := os.WriteFile(recordingFile, got.Bytes(), 0o644); err != nil {
 			t.Fatal(err)
@@ -106,14 +110,17 @@ func (s scenario) record(t *testing.T, db *harness.Database, kafka *harness.Clus
 	connector := map[string]string{
 		transform + "type": "io.debezium.transforms.outbox.EventRouter", "key.converter": stringConverter, "value.converter": stringConverter,
 	}
+
 	for _, property := range s.properties {
 		name, value, _ := strings.Cut(property, "=")
 		connector[name] = value
 	}
+
 	all, err := debezium.Connector(db.URL(), "public."+table, slot, table, connector)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all["topic.creation.default.partitions"] = "5"
 	all["topic.creation.default.replication.factor"] = "1"
 	all["topic.creation.default.retention.ms"] = "-1" // some records have timestamps in the past
@@ -123,10 +130,12 @@ func (s scenario) record(t *testing.T, db *harness.Database, kafka *harness.Clus
 	}
 	db.Eventually(ctx, t,
 		"1", "SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid WHERE state = 'streaming' AND slot_name = '"+slot+"'")
+
 	conn := db.Connect(t)
 	if _, err := conn.Exec(ctx, "SET timezone = 'UTC'"); err != nil {
 		t.Fatal(err)
 	}
+
 	for i, payload := range s.payloads {
 		l := line{Config: s.name, Table: columns, Connector: connector, Statement: fmt.Sprintf(
 			"insert into %s values ('7b000000-0000-4000-8000-%012d', '%s', 'book-%[2]d', 'Borrowed', %[4]s::%s, %[2]d, "+
@@ -137,10 +146,12 @@ func (s scenario) record(t *testing.T, db *harness.Database, kafka *harness.Clus
 		}
 		lines = append(lines, l)
 	}
+
 	records, err := kafka.ConsumeMatching(t, `\.`+s.name+"$").Until(ctx, func(all []*kgo.Record) bool { return len(all) >= len(lines) })
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", s.name, err, worker.Tail())
 	}
+
 	// Keys are numbered in insertion order.
 	slices.SortFunc(records, func(a, b *kgo.Record) int { return bytes.Compare(a.Key, b.Key) })
 	for i, r := range records {

@@ -66,6 +66,7 @@ func readRecordings(t *testing.T) []line {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("%s has no .jsonl file: %v", dir, err)
 	}
+
 	var lines []line
 	for _, file := range files {
 		f, err := os.Open(file)
@@ -73,6 +74,7 @@ func readRecordings(t *testing.T) []line {
 			t.Fatal(err)
 		}
 		defer f.Close()
+
 		scanner := bufio.NewScanner(f)
 		scanner.Buffer(nil, 64<<20)
 		for n := 1; scanner.Scan(); n++ {
@@ -85,6 +87,7 @@ func readRecordings(t *testing.T) []line {
 			}
 			lines = append(lines, l)
 		}
+
 		if err := scanner.Err(); err != nil {
 			t.Fatalf("%s: %v", file, err)
 		}

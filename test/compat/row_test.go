@@ -23,10 +23,12 @@ func event(l *line, columns []column, names outbox.Columns, requested []string) 
 		}
 		return outbox.Value{Text: printed(l.Row[name], columns[at].oid), Type: columns[at].oid}
 	}
+
 	ev := &outbox.Event{
 		AggregateType: read(names.AggregateType).Text, AggregateID: read(names.AggregateID).Text, EventType: read(names.EventType).Text,
 		PartitionKey: read(names.PartitionKey).Text, Topic: read(names.Topic).Text, Headers: read(names.Headers).Text,
 	}
+
 	payload := read(names.Payload)
 	if l.Payload != nil && (payload.Type == pgtype.JSONOID || payload.Type == pgtype.JSONBOID) && *l.Payload != "" {
 		payload.Text = written(l.Statement, *l.Payload) // row_to_json does not preserve the text of a JSON number or null
@@ -39,16 +41,19 @@ func event(l *line, columns []column, names outbox.Columns, requested []string) 
 			}
 		}
 	}
+
 	id := read(names.EventID)
 	if id.Text == nil {
 		return nil, fmt.Errorf("the row has no event id in %s", names.EventID)
 	}
+
 	var uuid pgtype.UUID
 	if id.Type == pgtype.UUIDOID && uuid.Scan(string(id.Text)) == nil {
 		ev.ID = uuid.Bytes
 	} else {
 		ev.IDText = id.Text
 	}
+
 	define := func(name string) *outbox.ColumnDefinition {
 		for _, c := range columns {
 			if c.name == name {
@@ -57,6 +62,7 @@ func event(l *line, columns []column, names outbox.Columns, requested []string) 
 		}
 		return nil
 	}
+
 	ev.Definitions = &outbox.Definitions{EventID: define(names.EventID), AggregateID: define(names.AggregateID), Payload: define(names.Payload)}
 	for _, name := range requested {
 		ev.Columns = append(ev.Columns, read(name))
@@ -83,6 +89,7 @@ func printed(raw json.RawMessage, oid uint32) []byte {
 	if oid == pgtype.JSONBOID || oid == pgtype.JSONOID {
 		return spaced(raw)
 	}
+
 	switch raw[0] {
 	case '"':
 		text := []byte(unquoted(raw))
@@ -101,6 +108,7 @@ func printed(raw json.RawMessage, oid uint32) []byte {
 		if err := json.Unmarshal(raw, &elements); err != nil {
 			panic(err)
 		}
+
 		literal := make([]string, len(elements))
 		for i, element := range elements {
 			if literal[i] = "NULL"; string(element) != "null" {
@@ -139,6 +147,7 @@ func spaced(raw []byte) []byte {
 					end++
 				}
 			}
+
 			encoder := json.NewEncoder(&b)
 			encoder.SetEscapeHTML(false)
 			if err := encoder.Encode(unquoted(raw[i : end+1])); err != nil {

@@ -38,6 +38,7 @@ func properties(l *line) (map[string]string, error) {
 	if router == "" {
 		return nil, fmt.Errorf("the connector has no outbox event router")
 	}
+
 	for name, value := range l.Connector {
 		all[strings.Replace(name, router, "EventRouter.", 1)] = value
 	}
@@ -51,6 +52,7 @@ func settings(l *line, columns []column) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	take := func(name, otherwise string) string {
 		value, ok := all[name]
 		delete(all, name)
@@ -59,12 +61,14 @@ func settings(l *line, columns []column) (map[string]string, error) {
 		}
 		return value
 	}
+
 	typeOf := func(name string) uint32 {
 		if at := slices.IndexFunc(columns, func(c column) bool { return c.name == name }); at >= 0 {
 			return columns[at].oid
 		}
 		return 0
 	}
+
 	env := map[string]string{
 		"ROUTER_FORMAT":                "debezium",
 		"OUTBOX_COLUMN_EVENT_ID":       take("EventRouter.table.field.event.id", "id"),
@@ -76,16 +80,19 @@ func settings(l *line, columns []column) (map[string]string, error) {
 		"ROUTER_TOMBSTONE_ON_EMPTY":    take("EventRouter.route.tombstone.on.empty.payload", "false"),
 		"ROUTER_EXPAND_JSON":           take("EventRouter.table.expand.json.payload", "false"),
 	}
+
 	take("EventRouter.table.field.event.schema.version", "") // ignored: a documented difference (schemaDetail)
 	env["ROUTER_TIME_PRECISION"] = take("time.precision.mode", "")
 	strict := take("EventRouter.table.fields.additional.error.on.missing", "true") != "false"
 	if take("EventRouter.table.json.payload.null.behavior", "ignore") == "optional_bytes" && env["ROUTER_EXPAND_JSON"] == "true" {
 		env["ROUTER_EXPAND_JSON"] = "nulls"
 	}
+
 	topic(env, take("EventRouter.route.topic.regex", ""), take("EventRouter.route.topic.replacement", "outbox.event.${routedByValue}"))
 	if err := placements(env, take("EventRouter.table.fields.additional.placement", ""), strict, typeOf); err != nil {
 		return nil, err
 	}
+
 	for _, c := range []struct{ of, otherwise, setting, column string }{
 		{"key", "", "ROUTER_KEY_CONVERTER", env["OUTBOX_COLUMN_AGGREGATE_ID"]},
 		{"value", "", "ROUTER_VALUE_CONVERTER", env["OUTBOX_COLUMN_PAYLOAD"]},
@@ -103,6 +110,7 @@ func settings(l *line, columns []column) (map[string]string, error) {
 			return nil, err
 		}
 	}
+
 	for name, value := range all {
 		if !ignoredProperties.MatchString(name) {
 			return nil, &unknownProperty{name, value}
@@ -151,10 +159,12 @@ func placements(env map[string]string, list string, strict bool, typeOf func(str
 		if entry == "" {
 			continue
 		}
+
 		parts := strings.Split(entry, ":")
 		if len(parts) < 2 {
 			return fmt.Errorf("additional field %q has no placement", entry)
 		}
+
 		name := parts[0]
 		alias := parts[0]
 		if len(parts) > 2 {
@@ -163,6 +173,7 @@ func placements(env map[string]string, list string, strict bool, typeOf func(str
 		if !strict && typeOf(name) == 0 {
 			continue
 		}
+
 		field := alias + "={" + name + "}"
 		switch strings.ToLower(parts[1]) {
 		case "header":
@@ -175,6 +186,7 @@ func placements(env map[string]string, list string, strict bool, typeOf func(str
 			return fmt.Errorf("additional field %q has an unknown placement", entry)
 		}
 	}
+
 	env["ROUTER_HEADERS"] = strings.Join(headers, ",")
 	env["ROUTER_ENVELOPE"] = strings.Join(envelope, ",")
 	return nil

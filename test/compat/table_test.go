@@ -32,6 +32,7 @@ func parseTable(ddl string) []column {
 		if end := constraint.FindStringIndex(" " + rest); end != nil {
 			typ = (" " + rest)[:end[0]]
 		}
+
 		typ = strings.ToLower(strings.TrimSpace(typ))
 		c := column{name: name, oid: ownType, modifier: -1}
 		lower := strings.ToLower(rest)
@@ -46,6 +47,7 @@ func parseTable(ddl string) []column {
 				c.modifier = c.modifier<<16 + scale + 4
 			}
 		}
+
 		typ = internalName(typ)
 		if array {
 			typ = "_" + typ

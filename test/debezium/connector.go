@@ -18,6 +18,7 @@ func Connector(database, table, slot, publication string, more map[string]string
 	if err != nil {
 		return nil, fmt.Errorf("read the database's URL: %w", err)
 	}
+
 	password, _ := u.User.Password()
 	properties := map[string]string{
 		"connector.class": "io.debezium.connector.postgresql.PostgresConnector", "tasks.max": "1", "plugin.name": "pgoutput",
@@ -27,6 +28,7 @@ func Connector(database, table, slot, publication string, more map[string]string
 		"snapshot.mode": "no_data", "tombstones.on.delete": "false",
 		"transforms": "outbox", "transforms.outbox.type": "io.debezium.transforms.outbox.EventRouter",
 	}
+
 	for name, value := range more {
 		properties[name] = value
 	}
@@ -76,6 +78,7 @@ func (w *Worker) await(ctx context.Context, name, state string) error {
 				return fmt.Errorf("the task of connector %s has failed: %s", name, s.Tasks[0].Trace)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("the task of connector %s is not %s: %s: %w", name, state, text, ctx.Err())
@@ -92,18 +95,22 @@ func (w *Worker) call(ctx context.Context, method, path string, body any) ([]byt
 	if err != nil {
 		return nil, err
 	}
+
 	request, err := http.NewRequestWithContext(ctx, method, w.URL+path, bytes.NewReader(text))
 	if err != nil {
 		return nil, err
 	}
+
 	request.Header.Set("Content-Type", "application/json")
 	transport := &http.Transport{DisableKeepAlives: true}
 	defer transport.CloseIdleConnections()
+
 	response, err := (&http.Client{Transport: transport}).Do(request)
 	if err != nil {
 		return nil, err
 	}
 	defer response.Body.Close()
+
 	text, err = io.ReadAll(response.Body)
 	if err == nil && response.StatusCode >= 300 {
 		err = fmt.Errorf("%s %s: %s: %s", method, path, response.Status, text)

@@ -23,6 +23,7 @@ func TestConnectorReadsTheURL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]string{
 		"database.hostname": "db.example", "database.port": "5433", "database.user": "relay", "database.password": "s@fe",
 		"database.dbname": "shop", "topic.prefix": "x", "slot.name": "s",

@@ -48,6 +48,7 @@ func New(ctx context.Context, install *jars.Install, o Options) (*Worker, error)
 	if err != nil {
 		return nil, err
 	}
+
 	w := &Worker{install: install, options: o, dir: dir}
 	err = w.configure()
 	if err == nil {
@@ -64,12 +65,14 @@ func (w *Worker) configure() error {
 	if err != nil {
 		return err
 	}
+
 	w.URL = "http://" + net.JoinHostPort("127.0.0.1", strconv.Itoa(free[0]))
 	settings := map[string]string{
 		"bootstrap.servers": w.options.Brokers, "listeners": w.URL, "offset.storage.file.filename": filepath.Join(w.dir.Path, "offsets"),
 		"key.converter": "org.apache.kafka.connect.storage.StringConverter", "value.converter": "org.apache.kafka.connect.storage.StringConverter",
 		"plugin.discovery": "service_load", // class path scanning takes seconds
 	}
+
 	maps.Copy(settings, w.options.Settings)
 	var text strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
@@ -90,9 +93,11 @@ func (w *Worker) Start(ctx context.Context) error {
 		return fmt.Errorf("open the log: %w", err)
 	}
 	defer log.Close() // the child has its own copy
+
 	cmd := exec.Command(w.install.Java,
 		append(slices.Clone(w.options.Flags), "-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
 			"-cp", w.install.ClassPath(), "org.apache.kafka.connect.cli.ConnectStandalone", filepath.Join(w.dir.Path, "worker.properties"))...)
+
 	cmd.Stdout = log
 	cmd.Stderr = log
 	cmd.Dir = w.dir.Path
@@ -100,6 +105,7 @@ func (w *Worker) Start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for {
 		if _, err := w.call(ctx, "GET", "/connectors", nil); err == nil {
 			return nil

@@ -45,10 +45,12 @@ func startAPIServer(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	keyFile := write(t, dir+"/key.pem", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
 	token := rand.Text()
 	client := fmt.Sprint("http://127.0.0.1:", ports[0])
@@ -56,17 +58,20 @@ func startAPIServer(t *testing.T) string {
 	fixture.Program(t, program(t, "etcd"), nil, "--data-dir="+dir+"/etcd", "--unsafe-no-fsync",
 		"--listen-client-urls="+client, "--advertise-client-urls="+client,
 		"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer, "--initial-cluster=default="+peer)
+
 	server := fixture.Program(t, program(t, "kube-apiserver"), nil, "--etcd-servers="+client, "--cert-dir="+dir,
 		"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", fmt.Sprint("--secure-port=", ports[2]),
 		"--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24", "--service-account-issuer=walrelay",
 		"--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile,
 		"--token-auth-file="+write(t, dir+"/tokens", token+",admin,1,system:masters\n"))
+
 	kubeconfig := write(t, dir+"/kubeconfig", fmt.Sprintf(`
 clusters: [{name: test, cluster: {server: "https://127.0.0.1:%d", certificate-authority: apiserver.crt}}]
 users: [{name: test, user: {token: %q}}]
 contexts: [{name: test, context: {cluster: test, user: test, namespace: shop}}]
 current-context: test
 `, ports[2], token))
+
 	eventually(t, func() error {
 		if !server.Running() {
 			t.Fatal("kube-apiserver exited")
@@ -74,6 +79,7 @@ current-context: test
 		_, err := run(t, kubeconfig, "kubectl", "get", "--raw=/readyz")
 		return err
 	})
+
 	fixture.Program(t, program(t, "kube-controller-manager"), nil, "--kubeconfig="+kubeconfig, "--secure-port=0", "--leader-elect=false",
 		"--controllers=deployment,replicaset,job,serviceaccount")
 	return kubeconfig

@@ -68,6 +68,7 @@ func metrics(t *testing.T) map[string]bool {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// These three are registered by cmd/walrelay.
 	n := names{prometheus.NewRegistry(), map[string]bool{"walrelay_build_info": true, "walrelay_pipeline_failed": true, "process_resident_memory_bytes": true}}
 	nowhere := func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }
@@ -77,6 +78,7 @@ func metrics(t *testing.T) map[string]bool {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	over, end := context.WithCancel(t.Context())
 	end()
 	if err := r.Run(over); err != nil { // with a cancelled context, Run only closes the Kafka client
@@ -99,6 +101,7 @@ func TestEveryMetricExists(t *testing.T) {
 	if err := json.Unmarshal([]byte(read(t, dashboard)), &board); err != nil {
 		t.Fatal(err)
 	}
+
 	exprs := []string{read(t, rules)}
 	cells := map[[2]int]string{}
 	for _, p := range board.Panels {
@@ -106,6 +109,7 @@ func TestEveryMetricExists(t *testing.T) {
 		if g := p.GridPos; g.X+g.W > 24 || g.Y+g.H > 24 {
 			t.Errorf("panel %q leaves the screen: %+v", p.Title, g)
 		}
+
 		for x := p.GridPos.X; x < p.GridPos.X+p.GridPos.W; x++ {
 			for y := p.GridPos.Y; y < p.GridPos.Y+p.GridPos.H; y++ {
 				if other := cells[[2]int{x, y}]; other != "" {
@@ -114,6 +118,7 @@ func TestEveryMetricExists(t *testing.T) {
 				cells[[2]int{x, y}] = p.Title
 			}
 		}
+
 		if len(p.Targets) == 0 {
 			t.Errorf("panel %q shows nothing", p.Title)
 		}
@@ -121,6 +126,7 @@ func TestEveryMetricExists(t *testing.T) {
 			exprs = append(exprs, target.Expr)
 		}
 	}
+
 	found := 0
 	for _, name := range metric.FindAllString(strings.Join(exprs, "\n"), -1) {
 		found++
@@ -141,6 +147,7 @@ func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 	if len(alerts) != 25 {
 		t.Errorf("%d alerts", len(alerts))
 	}
+
 	for _, alert := range alerts {
 		name, rest, _ := strings.Cut(alert, "\n")
 		if !strings.Contains(rest, "runbook: docs/operate/runbook.md#"+strings.ToLower(name)+"\n") || !strings.Contains(runbook, "\n## "+name+"\n") {
@@ -165,6 +172,7 @@ func TestRules(t *testing.T) {
 	if err != nil {
 		harness.Skip(t, "promtool test rules", "promtool is not on PATH: Debian has it in package prometheus")
 	}
+
 	for _, args := range [][]string{
 		{"check", "rules", rules},
 		{"check", "config", "../../deploy/prometheus/prometheus.yaml"},

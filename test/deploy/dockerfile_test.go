@@ -31,6 +31,7 @@ func TestDockerfile(t *testing.T) {
 		"--volume", output(t, "go", "env", "GOROOT")+":/usr/local/go:ro", "--volume", modules+":/modules:ro",
 		"--volume", output(t, "go", "env", "GOCACHE")+":/go-build", // replaces the Dockerfile's cache, which is empty on a new machine
 		"--build-arg", "VERSION=from-dockerfile", "--tag", "walrelay", "../..")
+
 	container := b.do(t, "from", "--pull-never", "walrelay")
 	notices := filepath.Join(b.do(t, "mount", container), "usr/share/doc/walrelay")
 	for _, name := range []string{"LICENSE", "licences/go/LICENSE", "licences/github.com/twmb/franz-go/pkg/LICENSE"} {
@@ -43,9 +44,11 @@ func TestDockerfile(t *testing.T) {
 	config := func(field string) []string {
 		return strings.Fields(b.do(t, "inspect", "--type", "image", "--format", "{{range .Docker.Config."+field+"}}{{.}} {{end}}", "walrelay"))
 	}
+
 	entry := config("Entrypoint")
 	cmd := config("Cmd")
 	health := config("Healthcheck.Test")[1:] // the first word is CMD
+
 	run := func(t *testing.T, environ []string, command ...string) *fixture.Binary {
 		args := slices.Concat(b, []string{"run", "--isolation", "chroot"})
 		for _, variable := range environ {
@@ -57,6 +60,7 @@ func TestDockerfile(t *testing.T) {
 	if version := run(t, nil, append(entry, "version")...); version.Code(t) != 0 || !strings.Contains(version.Log(), "from-dockerfile") {
 		t.Errorf("the image does not report the version that it was built with: %s", version.Log())
 	}
+
 	t.Run("relays", func(t *testing.T) {
 		f := fixture.New(t)
 		relay := run(t, append(f.Environ(), "HTTP_ADDR=127.0.0.1:0"), slices.Concat(entry, cmd)...).Ready(t)
@@ -66,6 +70,7 @@ func TestDockerfile(t *testing.T) {
 		if check := run(t, []string{"HTTP_ADDR=" + address.FindStringSubmatch(relay.Log())[1]}, health...); check.Code(t) != 0 {
 			t.Errorf("the health check fails: %s", check.Log())
 		}
+
 		// Buildah kills the relay instead of forwarding SIGTERM, so the exit code is not the relay's.
 		// TestImageRelays checks the graceful shutdown.
 		relay.Terminate(t)
@@ -100,6 +105,7 @@ func (b buildah) baseImage(t *testing.T) string {
 	if err := os.Mkdir(filepath.Join(root, "tmp"), 0o777); err != nil {
 		t.Fatal(err)
 	}
+
 	b.do(t, "config", "--env", "PATH=/usr/local/go/bin:/bin", "--env", "GOPATH=/go", "--env", "GOPROXY=file:///modules", "--env", "GOSUMDB=off",
 		"--env", "GOTOOLCHAIN=local", container)
 	return b.do(t, "commit", "--quiet", "--rm", container, "base")

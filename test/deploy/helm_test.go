@@ -44,6 +44,7 @@ func TestChartValidatesValues(t *testing.T) {
 	for _, values := range []string{exampleValues, allFeatures} {
 		mustRun(t, "", "helm", "lint", "--strict", chart, "-f", values)
 	}
+
 	for set, want := range map[string]string{
 		"image=":                                   "image is required",
 		"replicaCount=3":                           "replicaCount",
@@ -89,6 +90,7 @@ func TestChartConfiguresTheRelay(t *testing.T) {
 	pod := at(kinds["Deployment"], "spec", "template", "spec")
 	environ := environment(t, pod, at(pod, "containers", 0), map[string]string{"shop": shop.URL(), "billing": billing.URL()})
 	relay := fixture.Command(t, append(environ, "HTTP_ADDR=127.0.0.1:0", "ROUTER_TOPIC="+harness.Name(t)), "run").Ready(t)
+
 	for table, db := range map[string]*harness.Database{"outbox": shop, `"$(HOME) {{ x }}: #"`: billing} {
 		db.Exec(t, "INSERT INTO "+table+" (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n, 'Created', '{}' FROM generate_series(1, 20) n")
 		db.Eventually(fixture.Within(t, fixture.Limit), t, "20", "SELECT count(published_at) FROM "+table)
@@ -172,6 +174,7 @@ func TestChartLabelsAlerts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	write(t, dir+"/rules.yaml", string(spec))
 	if templated := regexp.MustCompile(`(?m)^ +(namespace|severity|team): .*\{\{.*`).Find(spec); templated != nil {
 		t.Errorf("Prometheus before 3.11 would not restore this alert after a restart: %s", templated)
@@ -199,11 +202,13 @@ func TestAPIServerAcceptsChart(t *testing.T) {
 	mustRun(t, cluster, "kubectl", "create", "-f", crds+"servicemonitors.yaml", "-f", crds+"prometheusrules.yaml", "-f", write(t, t.TempDir()+"/namespace.yaml",
 		"apiVersion: v1\nkind: Namespace\nmetadata:\n  name: shop\n"+
 			"  labels: {pod-security.kubernetes.io/warn: restricted, pod-security.kubernetes.io/enforce: restricted}"))
+
 	validate := func(manifests string) error {
 		_, err := run(t, cluster, "kubectl", "create", "--dry-run=server", "--validate=strict",
 			"--warnings-as-errors", "-f", write(t, t.TempDir()+"/all.yaml", manifests))
 		return err
 	}
+
 	plain := read(t, kubernetes)
 	all := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)
 	eventually(t, func() error { return validate(plain + all) }) // CRDs take effect asynchronously

@@ -36,12 +36,14 @@ func readImage(t *testing.T) (i image) {
 	if !found {
 		t.Fatal("the Dockerfile has no stage from scratch")
 	}
+
 	list := func(text string) (words []string) {
 		if err := json.Unmarshal([]byte(text), &words); err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}
 		return words
 	}
+
 	for line := range strings.Lines(last) {
 		instruction, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
 		switch instruction {
@@ -78,17 +80,20 @@ func (i image) root(t *testing.T) string {
 	if err := os.Chmod(root, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range i.copies {
 		from, to := c[0], filepath.Join(root, c[1])
 		if strings.HasSuffix(c[1], "/") {
 			to = filepath.Join(to, filepath.Base(from))
 		}
+
 		switch from {
 		case "/notices": // the program does not read them, and TestDockerfile checks them
 			continue
 		case "/walrelay":
 			from = fixture.Build(t)
 		}
+
 		content, err := os.ReadFile(from)
 		if err != nil {
 			harness.Skip(t, "the program from the image", err.Error())
@@ -112,6 +117,7 @@ func TestImageRelays(t *testing.T) {
 	if _, err := exec.LookPath("chroot"); err != nil || os.Geteuid() != 0 {
 		harness.Skip(t, "the program from the image", "only root can change the root of a process")
 	}
+
 	i := readImage(t)
 	root := i.root(t)
 	f := fixture.New(t)
@@ -119,6 +125,7 @@ func TestImageRelays(t *testing.T) {
 		const script = `user=$1 root=$2; shift 2; exec chroot --userspec="$user" "$root" "$@"`
 		return fixture.Program(t, "/bin/sh", environ, append([]string{"-c", script, "sh", i.user, root}, command...)...)
 	}
+
 	// The image's default port may be in use.
 	environ := append(f.Environ(), i.environ...)
 	environ = append(slices.DeleteFunc(environ, func(s string) bool { return strings.HasPrefix(s, "HTTP_ADDR=") }), "HTTP_ADDR=127.0.0.1:0")
@@ -126,6 +133,7 @@ func TestImageRelays(t *testing.T) {
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}')")
 	f.Events(t, 1)
 	f.Settled(t)
+
 	health := inside([]string{"HTTP_ADDR=" + address.FindStringSubmatch(relay.Log())[1]}, i.health...)
 	if health.Code(t) != 0 {
 		t.Errorf("the health check fails: %s", health.Log())
@@ -145,14 +153,17 @@ func TestBuildContextIsComplete(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	top, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files := strings.Fields(string(out))
 	if len(files) < 100 {
 		t.Fatalf("only %d files are needed", len(files))
 	}
+
 	for _, path := range files {
 		name := strings.TrimPrefix(path, top+"/")
 		for _, pattern := range ignored {

@@ -53,6 +53,7 @@ func module(t *testing.T, what, name string) string {
 	if os.Getenv(harness.EnvFetch) == "" {
 		cmd.Env = append(os.Environ(), "GOPROXY=off")
 	}
+
 	out, err := cmd.Output()
 	var found struct{ Dir, Error string }
 	if json.Unmarshal(out, &found) != nil || found.Dir == "" {
@@ -96,6 +97,7 @@ func settings(t *testing.T, given map[string]string) config.Config {
 		}
 		environ = append(environ, name+"="+value)
 	}
+
 	cfg, warnings, err := config.Load(environ, "KAFKA_BROKERS") // KAFKA_BROKERS may be unset: migrate does not need it
 	if err != nil || len(warnings) > 0 {
 		t.Errorf("a relay does not take these settings: %v %v", err, warnings)
@@ -125,6 +127,7 @@ func TestCompose(t *testing.T) {
 			t.Errorf("service %s: memory limit %v does not fit RELAY_MEMORY_LIMIT=%v", name, limit, cfg.Relay.MemoryLimit)
 		}
 	}
+
 	for name, service := range file["services"].(object) {
 		volumes, _ := at(service, "volumes").([]any)
 		for _, volume := range volumes {
@@ -134,6 +137,7 @@ func TestCompose(t *testing.T) {
 			}
 		}
 	}
+
 	t.Run("schema", func(t *testing.T) {
 		dir := module(t, "the schema of deploy/compose.yaml", composeModule)
 		schema, err := jsonschema.NewCompiler().Compile(filepath.Join(dir, "schema", "compose-spec.json"))
@@ -143,6 +147,7 @@ func TestCompose(t *testing.T) {
 		if err := schema.Validate(any(file)); err != nil {
 			t.Error(err)
 		}
+
 		var snippet object
 		_, block, _ := strings.Cut(read(t, "../../docs/deploy/development-and-tests.md"), "```yaml\n")
 		block, _, _ = strings.Cut(block, "```")
@@ -152,6 +157,7 @@ func TestCompose(t *testing.T) {
 		if err := schema.Validate(any(snippet)); err != nil {
 			t.Error(err)
 		}
+
 		file["services"].(object)["relay"].(object)["memlimit"] = "96m"
 		if schema.Validate(any(file)) == nil {
 			t.Error("the schema lets a misspelt name pass")
@@ -189,6 +195,7 @@ func TestKubernetes(t *testing.T) {
 			t.Errorf("%s=%s is not among the secrets in %s", name, value, mount)
 		}
 	}
+
 	cfg := settings(t, given)
 	if limit := at(container, "resources", "limits", "memory"); limit != fmt.Sprintf("%dMi", containerMiB(int64(cfg.Relay.MemoryLimit))) {
 		t.Errorf("memory limit %v does not fit RELAY_MEMORY_LIMIT=%v", limit, cfg.Relay.MemoryLimit)
@@ -196,10 +203,12 @@ func TestKubernetes(t *testing.T) {
 	if grace := at(pod, "terminationGracePeriodSeconds").(int); float64(grace) <= cfg.Relay.ShutdownTimeout.Seconds() {
 		t.Errorf("a relay that waits %v for Kafka is killed after %d s", cfg.Relay.ShutdownTimeout, grace)
 	}
+
 	dns := at(kinds["NetworkPolicy"], "spec", "egress", 0)
 	if at(dns, "to") != nil || fmt.Sprint(at(dns, "ports")) != "[map[port:53 protocol:UDP] map[port:53 protocol:TCP]]" {
 		t.Errorf("the rule %v does not allow a DNS resolver on the node", dns)
 	}
+
 	label := fmt.Sprint(at(pods, "metadata", "labels"))
 	for what, selector := range map[string]any{
 		"Deployment":          at(kinds["Deployment"], "spec", "selector", "matchLabels"),

@@ -21,19 +21,23 @@ func TestLogLevelDoesNotSignalAnotherProcess(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the binary")
 	}
+
 	for scope, want := range map[string]string{"elsewhere": "in another container", "": "cannot be verified"} {
 		other := exec.CommandContext(t.Context(), "sleep", "600")
 		if err := other.Start(); err != nil {
 			t.Fatal(err)
 		}
+
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintf(w, `{"mode":"wal","phase":"streaming","pid":%d,"pid_scope":%q,"log_level":"info"}`, other.Process.Pid, scope)
 		}))
 		t.Cleanup(server.Close)
+
 		command := fixture.Command(t, []string{"HTTP_ADDR=" + server.Listener.Addr().String()}, "log-level", "debug")
 		if code := command.Code(t); code != 1 || !strings.Contains(command.Log(), want) {
 			t.Errorf("exit code %d and %q, want 1 and %q", code, command.Log(), want)
 		}
+
 		_ = other.Process.Kill() // the wait status shows which signal came first
 		_ = other.Wait()
 		if got := other.ProcessState.Sys().(syscall.WaitStatus).Signal(); got != syscall.SIGKILL {
@@ -75,14 +79,17 @@ func TestSystemdRestartsAfterCrashButNotInvalidConfiguration(t *testing.T) {
 		}
 		return all
 	}
+
 	start := func(extra ...string) *fixture.Binary {
 		environ := slices.Concat(f.Environ(), values("Environment"), extra)
 		return fixture.Program(t, "/bin/sh", environ, "-c", `ulimit -c 0; exec "$0" run`, fixture.Build(t))
 	}
+
 	restarts := func(code int) bool {
 		return code != 0 && slices.Contains(values("Restart"), "on-failure") &&
 			!slices.Contains(values("RestartPreventExitStatus"), strconv.Itoa(code))
 	}
+
 	relay := start().Ready(t)
 	if err := syscall.Kill(relay.Pid(), syscall.SIGQUIT); err != nil {
 		t.Fatal(err)

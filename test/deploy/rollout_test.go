@@ -55,6 +55,7 @@ func checkPods(t *testing.T, cluster string, want ...string) error {
 	if err := yaml.Unmarshal([]byte(listed), &pods); err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for _, pod := range pods.Items {
 		container := at(pod, "spec", "containers", 0)

@@ -76,17 +76,20 @@ func runScript(t *testing.T, folder, script string, environ ...string) (string, 
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), pageTime)
 	defer cancel()
+
 	output, err := os.Create(filepath.Join(folder, "output"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer output.Close()
+
 	cmd := exec.CommandContext(ctx, "sh", "-c", script)
 	cmd.Dir = folder
 	cmd.Env = append([]string{"PATH=" + programs(t) + ":" + os.Getenv("PATH"), "HOME=" + folder, "HTTP_ADDR=127.0.0.1:0"}, environ...)
 	cmd.Stdin = strings.NewReader(password + password)
 	cmd.Stdout = output
 	cmd.Stderr = output
+
 	// Detach from the controlling terminal, or psql would prompt there for the password.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
@@ -105,6 +108,7 @@ func programs(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	folder := t.TempDir()
 	for name, path := range map[string]string{"walrelay": fixture.Build(t), consumer: self, outboxWorker: self} {
 		if err := os.Symlink(path, filepath.Join(folder, name)); err != nil {

@@ -44,12 +44,14 @@ func consume(args []string) error {
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(*brokers, ",")...), kgo.ConsumeTopics(*topic),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.UnknownTopicRetries(-1))
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+
 	ctx, cancel := context.WithTimeout(context.Background(), fixture.Limit)
 	defer cancel()
 	for n := 0; n < *most; {

@@ -32,10 +32,12 @@ func startDemo(t *testing.T, args ...string) *runningDemo {
 	if testing.Short() {
 		t.Skip("needs a server: not with -short")
 	}
+
 	postgres := localdev.Config{Bin: os.Getenv("PG_BIN"), Cache: os.Getenv("WALRELAY_CACHE")}
 	if _, err := localdev.Find(t.Context(), postgres, 0); errors.Is(err, localdev.ErrNotFound) {
 		harness.Skip(t, "walrelay demo", "no PostgreSQL is installed or fetched")
 	}
+
 	d := &runningDemo{cmd: exec.CommandContext(t.Context(), fixture.Build(t), append([]string{"demo"}, args...)...), exited: make(chan struct{})}
 	d.cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "HTTP_ADDR=" + anyPort,
 		"PG_BIN=" + postgres.Bin, "WALRELAY_CACHE=" + postgres.Cache}
@@ -48,6 +50,7 @@ func startDemo(t *testing.T, args ...string) *runningDemo {
 	if err := errors.Join(err, d.cmd.Start()); err != nil {
 		t.Fatal(err)
 	}
+
 	go func() { _ = d.cmd.Wait(); close(d.exited) }() // stop checks the exit code
 	t.Cleanup(func() {
 		<-d.exited
@@ -107,6 +110,7 @@ func TestDemoShowsTheReadmesEventAndAnyOther(t *testing.T) {
 	if args == nil {
 		t.Fatal("README.md does not start the demo with arguments")
 	}
+
 	d := startDemo(t, strings.Fields(args[1])...)
 	service := d.connect(t)
 	d.paste(t, blocks(t, "README.md", "sql", 1)[0])

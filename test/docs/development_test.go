@@ -71,6 +71,7 @@ func TestDevelopmentPage(t *testing.T) {
 	if _, err := exec.LookPath("psql"); err != nil {
 		harness.Skip(t, "the commands of "+developmentPage, "psql is not on the PATH")
 	}
+
 	f := fixture.New(t, fixture.Bare(), fixture.Superuser())
 	services := composeServices(t, blocks(t, developmentPage, "yaml", 1)[0])
 	commands := blocks(t, developmentPage, "sh", 3)
@@ -79,6 +80,7 @@ func TestDevelopmentPage(t *testing.T) {
 	drop := commands[2]
 	toTest := strings.NewReplacer("postgres://postgres:secret@postgres:5432/shop", f.DB.URL(), "kafka:29092", f.Kafka.Brokers(),
 		"ROUTER_SERVICE=shop", "ROUTER_SERVICE="+f.Service, "database shop", "database "+f.DB.Name, `"shop"`, `"`+f.DB.Name+`"`)
+
 	environ := func(service string) []string {
 		all := []string{"ADMIN=" + f.DB.URL(), "HTTP_ADDR=" + anyPort, "LOG_FORMAT=json", "REPLICATION_SLOT=" + f.Slot}
 		for name, value := range services[service].Environment {
@@ -86,6 +88,7 @@ func TestDevelopmentPage(t *testing.T) {
 		}
 		return all
 	}
+
 	// run fails the test unless the script succeeds, or fails with the given message.
 	run := func(script, message string) {
 		t.Helper()
@@ -94,6 +97,7 @@ func TestDevelopmentPage(t *testing.T) {
 			t.Fatalf("the result is %v, want %q:\n%s%s", err, message, script, output)
 		}
 	}
+
 	startRelay := func() *fixture.Binary {
 		relay := fixture.Command(t, environ("relay"), "run").Ready(t)
 		check := fixture.Command(t, append(environ("relay"), "HTTP_ADDR="+relay.Addr(t)), services["relay"].Healthcheck.Test[2:]...)
@@ -102,9 +106,11 @@ func TestDevelopmentPage(t *testing.T) {
 		}
 		return relay
 	}
+
 	insert := func(payload string) {
 		f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '41', 'OrderCreated', "+payload+")")
 	}
+
 	published := 0
 	publish := func() {
 		t.Helper()
@@ -137,6 +143,7 @@ func TestDevelopmentPage(t *testing.T) {
 	run(drop, blocks(t, developmentPage, "text", 1)[0])
 	relay.Stop(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "f", "SELECT active FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+
 	run(drop, "")
 	if slots := f.DB.Text(t, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'"); slots != "0" {
 		t.Error("the slot has outlived its database")

@@ -44,6 +44,7 @@ func TestGuide(t *testing.T) {
 	if _, err := exec.LookPath("psql"); err != nil {
 		harness.Skip(t, "the commands of the guide", "psql is not on the PATH")
 	}
+
 	r := newReader(t)
 	for _, page := range guidePages {
 		r.follow(page)
@@ -83,6 +84,7 @@ func newReader(t *testing.T) *reader {
 			}
 		}
 	})
+
 	r := &reader{t: t, shop: &harness.Database{Server: server, Name: "shop"}, seed: harness.NewProxy(t), folder: t.TempDir(), httpAddr: anyPort}
 	broker, _, _ := strings.Cut(harness.Kafka(t).Brokers(), ",")
 	r.seed.To(broker)
@@ -116,6 +118,7 @@ func (r *reader) follow(page string) {
 			r.direct(where, text[at[6]:at[7]])
 			continue
 		}
+
 		switch kind, block := text[at[2]:at[3]], text[at[4]:at[5]]; {
 		case kind == "sh":
 			r.execute(where, block)
@@ -191,6 +194,7 @@ func (r *reader) execute(where, block string) {
 	if strings.Contains(block, "walrelay status") {
 		r.awaitStatus()
 	}
+
 	output, err := r.shell(block + "export -p > variables\n")
 	if (err != nil) != (r.directive == "fails") {
 		r.t.Fatalf("%s: the result is %v:\n%s%s", where, err, block, output)
@@ -240,6 +244,7 @@ func (r *reader) awaitStatus() {
 		if !r.relay.Running() {
 			r.t.Fatalf("the relay has exited:\n%s", r.relay.Log())
 		}
+
 		var status struct {
 			Ready    bool
 			Phase    string
@@ -248,6 +253,7 @@ func (r *reader) awaitStatus() {
 			SlotLag  float64   `json:"slot_lag_seconds"`
 			Counted  time.Time `json:"counted_at"`
 		}
+
 		response, err := http.Get("http://" + r.httpAddr + "/status.json")
 		if err != nil {
 			return false
@@ -259,6 +265,7 @@ func (r *reader) awaitStatus() {
 		if r.kafkaDown {
 			return !status.Ready && status.Phase == "streaming" && status.Pending > 0 && status.InFlight > 0
 		}
+
 		// The comparison ignores the slot's lag, but a page should not show the remains of an outage.
 		return status.Ready && status.Phase == "streaming" && status.Pending == 0 && (!*update || status.SlotLag < 1)
 	})
@@ -270,11 +277,13 @@ func (r *reader) checkProductionSettings(where, settings string) {
 	ca := r.write("ca.pem", r.shop.Text(r.t, "SELECT pg_read_file('server.crt')"))
 	r.write("production.env", strings.NewReplacer("db.example.com:5432", hostPort(r.t, r.shop.Server), "DATABASE_PASSWORD", "secret",
 		"/etc/walrelay/postgres-ca.pem", ca, "/etc/walrelay/kafka-ca.pem", ca, ":8080", ":0").Replace(settings))
+
 	output, err := r.shell(`set -a; . ./production.env
 walrelay config --check
 walrelay migrate role | psql "$ADMIN" -q -v ON_ERROR_STOP=1
 unset KAFKA_TLS KAFKA_TLS_CA_FILE KAFKA_SASL_MECHANISM KAFKA_SASL_USERNAME KAFKA_SASL_PASSWORD KAFKA_TOPIC_REPLICATION_FACTOR KAFKA_TOPIC_CONFIG
 KAFKA_BROKERS=` + r.seed.Addr() + " walrelay doctor\n")
+
 	for _, item := range regexp.MustCompile(`(?m)^todo +(.{11})`).FindAllStringSubmatch(output, -1) {
 		if check := strings.TrimSpace(item[1]); check != "kafka tls" && check != "replication" {
 			r.t.Errorf("%s leaves the checklist item %q open:\n%s", where, check, output)

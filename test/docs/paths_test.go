@@ -31,6 +31,7 @@ func TestTheProgramRefersToExistingPages(t *testing.T) {
 	for _, file := range files(t, "Makefile", "packaging/*.*", "deploy/*/*.*", "deploy/helm/walrelay/*.*", "deploy/helm/walrelay/templates/*") {
 		texts[file] = read(t, file)
 	}
+
 	for source, text := range texts {
 		for _, reference := range pageReference.FindAllString(text, -1) {
 			page, anchor, _ := strings.Cut(reference, "#")

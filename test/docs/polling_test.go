@@ -125,6 +125,7 @@ func readTopicStats(t *testing.T, kafka *harness.Cluster, topic string, events i
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	end, _ := ends.Lookup(topic, 0)
 	a := topicStats{events: events}
 	times := map[string]int{}
@@ -143,6 +144,7 @@ func readTopicStats(t *testing.T, kafka *harness.Cluster, topic string, events i
 				a.repeated++
 				continue
 			}
+
 			var n int
 			if _, err := fmt.Sscanf(string(r.Value), `{"n": %d}`, &n); err != nil {
 				t.Fatalf("a value is %q", r.Value)
@@ -177,6 +179,7 @@ func fromPolling(t *testing.T, kafka *harness.Cluster) {
 	if _, err := kadm.NewClient(kafka.Client(t)).CreateTopic(t.Context(), 1, 1, nil, "events.order"); err != nil {
 		t.Fatal(err)
 	}
+
 	load := write(t, shop, "order")
 	events := make(chan int, 1)
 	go func() {
@@ -186,6 +189,7 @@ func fromPolling(t *testing.T, kafka *harness.Cluster) {
 			}
 			time.Sleep(20 * time.Millisecond)
 		}
+
 		load.stop()
 		n := <-load.done
 		events <- n
@@ -194,6 +198,7 @@ func fromPolling(t *testing.T, kafka *harness.Cluster) {
 			t.Error(err)
 		}
 	}()
+
 	output, err := runScript(t, folder, script)
 	if err != nil {
 		t.Fatalf("%v\n%s\n%s", err, script, output)
@@ -214,6 +219,7 @@ func withConcurrentWorker(t *testing.T, kafka *harness.Cluster) {
 	if _, err := kadm.NewClient(kafka.Client(t)).CreateTopic(t.Context(), 1, 1, nil, "events.parcel"); err != nil {
 		t.Fatal(err)
 	}
+
 	at := []string{"DATABASE_URL=" + db.URL(), "KAFKA_BROKERS=" + kafka.Brokers()}
 	environ := append(slices.Clone(at), "REPLICATION_SLOT="+db.Name, "HTTP_ADDR=127.0.0.1:0", "LOG_FORMAT=json",
 		"OUTBOX_TABLE=outbox_events", "OUTBOX_COLUMN_PUBLISHED_AT=processed_at",
@@ -221,6 +227,7 @@ func withConcurrentWorker(t *testing.T, kafka *harness.Cluster) {
 	if up := fixture.Command(t, environ, "migrate", "up"); up.Code(t) != 0 {
 		t.Fatal(up.Log())
 	}
+
 	load := write(t, db, "parcel")
 	old := fixture.Program(t, filepath.Join(programs(t), outboxWorker), at)
 	relay := fixture.Command(t, environ, "run").Ready(t)

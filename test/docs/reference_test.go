@@ -45,6 +45,7 @@ func TestCommandReference(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the program: not with -short")
 	}
+
 	program := func(args ...string) string {
 		cmd := exec.CommandContext(t.Context(), fixture.Build(t), args...)
 		cmd.Env = []string{}
@@ -54,12 +55,14 @@ func TestCommandReference(t *testing.T) {
 		}
 		return string(output)
 	}
+
 	var index, sections strings.Builder
 	var describe func(command string)
 	describe = func(command string) {
 		args := strings.Fields(command)[1:]
 		help := strings.TrimSpace(helpBoilerplate.ReplaceAllString(program(append(args, "--help")...), ""))
 		fmt.Fprintf(&sections, "\n%s %s\n\n```\n%s\n```\n", strings.Repeat("#", max(2, 1+len(args))), command, strings.TrimSuffix(help, "\n\nFlags:"))
+
 		// Shell completion lists the subcommands as lines of a name, a tab and a summary.
 		for line := range strings.Lines(program(append(append([]string{"__complete"}, args...), "")...)) {
 			name, summary, found := strings.Cut(strings.TrimSpace(line), "\t")
@@ -70,6 +73,7 @@ func TestCommandReference(t *testing.T) {
 			describe(command + " " + name)
 		}
 	}
+
 	describe("walrelay")
 	const page = "docs/reference/commands.md"
 	if want := commandsIntro + index.String() + sections.String(); *update {
@@ -92,10 +96,12 @@ func programTexts(t *testing.T) string {
 		if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 			return nil
 		}
+
 		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
 		if err != nil {
 			return err
 		}
+
 		ast.Inspect(file, func(n ast.Node) bool {
 			if e, ok := n.(ast.Expr); ok {
 				if text := literalText(e); text != unknownText {
@@ -138,6 +144,7 @@ func TestQuotedMessagesExist(t *testing.T) {
 	if len(cells) == 0 {
 		t.Errorf("%s quotes no messages", page)
 	}
+
 	for _, cell := range cells {
 		for _, quoted := range code.FindAllString(cell[1], -1) {
 			pattern := strings.ReplaceAll(regexp.QuoteMeta(strings.Trim(quoted, "`")), "…", ".+")

@@ -17,10 +17,12 @@ func TestTenantsRecipeSeparatesTopics(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, err := router.New(tenant.Config.Router, "shop")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for topic, allowed := range map[string]bool{"": true, "tenant_7.audit": true, "tenant_8.order": false, "tenant_70.order": false} {
 		ev := outbox.Event{AggregateType: []byte("Order"), EventType: []byte("Created")}
 		if topic != "" {

@@ -34,6 +34,7 @@ func TestKafkaConnectSink(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	properties := sinkProperties(t)
 	properties["connector.class"] = "RecordingSink"
 	properties["topics"] = topic
@@ -82,6 +83,7 @@ func startConnect(t *testing.T, kafka *harness.Cluster) *debezium.Worker {
 	if err := os.CopyFS(plugin, os.DirFS("testdata/connect")); err != nil {
 		t.Fatal(err)
 	}
+
 	javac := filepath.Join(filepath.Dir(install.Java), "javac")
 	out, err := exec.CommandContext(t.Context(), javac, "-cp", install.ClassPath(), filepath.Join(plugin, "RecordingSink.java")).CombinedOutput()
 	if err != nil {

@@ -39,6 +39,7 @@ func readRecipe(t *testing.T, heading string) recipe {
 	if !found {
 		t.Fatalf("no page has the section %q", heading)
 	}
+
 	section = nextSection.Split(section, 2)[0]
 	r := recipe{prose: codeBlock.ReplaceAllString(section, "")}
 	for _, m := range codeBlock.FindAllStringSubmatch(section, -1) {
@@ -69,6 +70,7 @@ func (r recipe) render(t *testing.T, project string) map[string]string {
 		"code": func(n int) string { used[n] = true; return r.blocks[n-1] },
 		"span": func(prefix string) string { return r.span(t, prefix) },
 	}
+
 	files := map[string]string{}
 	root := "testdata/" + project
 	err := fs.WalkDir(os.DirFS(root), ".", func(path string, d fs.DirEntry, err error) error {
@@ -78,6 +80,7 @@ func (r recipe) render(t *testing.T, project string) map[string]string {
 		if d.IsDir() {
 			return nil
 		}
+
 		file, err := template.New(path).Funcs(functions).Parse(read(t, root+"/"+path))
 		if err != nil {
 			return err

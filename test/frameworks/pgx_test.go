@@ -18,12 +18,14 @@ func TestPgxAndGoose(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := newProject(t, pgxGoose.with(edit{"=../walrelay", "='" + clone + "'"}))
 	name, value, _ := strings.Cut(readRecipe(t, "Watermill").span(t, "ROUTER_HEADERS="), "=")
 	p.Setenv(name, value)
 	s := p.startService(t)
 	s.DB.Exec(t, "REVOKE SELECT ON outbox FROM "+s.service+"; GRANT INSERT ON orders TO "+s.service)
 	s.checkOrder(t)
+
 	s.failConsumer(t, 1)
 	s.start(t, s.service, "exec bin/consumer")
 	s.checkConsumer(t)

@@ -65,6 +65,7 @@ func newProject(t *testing.T, s stack) *project {
 	if out, err := exec.CommandContext(t.Context(), "sh", "-c", s.probe).CombinedOutput(); err != nil {
 		harness.Skip(t, "the recipe for "+s.heading, fmt.Sprintf("%s: %v: %.200s", s.probe, err, out))
 	}
+
 	f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("ROUTER_TOPIC", "{service}.{aggregate}"))
 	p := &project{Fixture: f, stack: s, recipe: readRecipe(t, s.heading), dir: t.TempDir(), owner: f.DB.Name + "_owner", service: f.DB.Name + "_service"}
 	f.DB.Exec(t, fmt.Sprintf(`CREATE ROLE %s LOGIN CREATEDB; CREATE ROLE %s LOGIN;
@@ -73,8 +74,10 @@ func newProject(t *testing.T, s stack) *project {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p.environ = append(os.Environ(), "PGHOST="+server.Hostname(), "PGPORT="+server.Port(), "PGDATABASE="+f.DB.Name, "OWNER="+p.owner,
 		"ADMIN=postgres://"+p.owner+"@"+server.Host+"/"+f.DB.Name, "REPLICATION_PUBLICATION="+f.DB.Name, "PYTHONUNBUFFERED=1")
+
 	// Other settings of the harness are not for the page's commands.
 	p.environ = slices.DeleteFunc(p.environ, func(v string) bool { return strings.HasPrefix(v, "DATABASE_URL=") })
 	p.writeFiles(t)
@@ -99,6 +102,7 @@ func (p *project) writeFiles(t *testing.T) {
 			t.Fatalf("no file of the project contains %q", e.old)
 		}
 	}
+
 	// All tests share a broker.
 	unique := strings.NewReplacer("localhost:9092", p.Kafka.Brokers(), `"shop.order`, `"`+p.Service+".order",
 		`groupId = "billing`, `groupId = "`+p.Service, `"group.id": "billing`, `"group.id": "`+p.Service, `Consumer: "billing`, `Consumer: "`+p.Service)
@@ -119,10 +123,12 @@ func (p *project) installLibraries(t *testing.T) {
 	if p.install == "" {
 		return
 	}
+
 	cache, err := localdev.CacheFolder(localdev.Config{Cache: os.Getenv("WALRELAY_CACHE")})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	name := fmt.Sprintf("%s-%.6x", p.project, sha256.Sum256([]byte(read(t, filepath.Join(p.dir, p.manifest)))))
 	libraries := filepath.Join(cache, name)
 	p.environ = append(p.environ, "LIBRARIES="+libraries, "MANIFEST="+p.manifest)
@@ -160,6 +166,7 @@ func (p *project) start(t *testing.T, role, script string) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	started, err := child.Start(cmd, nil, syscall.SIGKILL)
 	if err != nil {
 		t.Fatal(err)

@@ -31,6 +31,7 @@ func TestDjango(t *testing.T) {
 		consumer := s.start(t, s.service, "exec "+manage+"consume")
 		consumer.await(t, "UNKNOWN_TOPIC_OR_PART")
 		s.checkOrder(t)
+
 		output, err := consumer.wait(t)
 		if err == nil {
 			t.Error("the consumer has reported success after a failure")
@@ -43,6 +44,7 @@ func TestDjango(t *testing.T) {
 		fixture.Contains(t, s.run(t, s.owner, manage+"makemigrations --check"), "No changes detected")
 		fixture.Contains(t, s.run(t, s.owner, manage+"test"), "Ran 2 tests")
 	})
+
 	t.Run("after migrate up", func(t *testing.T) { checkMigrationAfterWalrelay(t, django) })
 	t.Run("reversed and applied again", func(t *testing.T) {
 		reversing := django
@@ -63,16 +65,19 @@ func TestSQLAlchemy(t *testing.T) {
 		s.checkSelectIsNeeded(t)
 		fixture.Contains(t, s.run(t, s.owner, alembic+"check"), "No new upgrade operations detected")
 	})
+
 	t.Run("without the lock", func(t *testing.T) { checkLockIsNeeded(t, sqlAlchemy, ", with_for_update=True") })
 	t.Run("with a flush instead of FOR UPDATE", func(t *testing.T) {
 		flushing := sqlAlchemy.with(edit{", with_for_update=True).status = status", ").status = status; session.flush()"})
 		newProject(t, flushing).startService(t).checkOrder(t)
 	})
+
 	t.Run("without the filter", func(t *testing.T) {
 		p := newProject(t, sqlAlchemy.with(edit{"include_object=include_object", ""}))
 		p.run(t, p.owner, p.migrate)
 		p.fails(t, p.owner, alembic+"check", "('remove_table', Table('outbox_dead_letter'", "('remove_column', None, 'outbox', Column('published_at'")
 	})
+
 	t.Run("create_all", func(t *testing.T) {
 		p := newProject(t, sqlAlchemy)
 		p.run(t, p.owner, python+`-c 'import events, orders; orders.Base.metadata.create_all(orders.engine)'`)

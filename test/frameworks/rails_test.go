@@ -29,6 +29,7 @@ func TestRails(t *testing.T) {
 		s.checkTables(t)
 		s.expect(t, "3", "SELECT count(*) FROM outbox")
 	})
+
 	t.Run("with schema.rb", func(t *testing.T) {
 		p := newProject(t, rails.with(edit{"schema_format = :sql", "schema_format = :ruby"}))
 		p.run(t, p.owner, p.migrate)

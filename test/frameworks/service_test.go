@@ -56,19 +56,23 @@ func (s *service) race(t *testing.T) (final, published string) {
 	s.request(t, "paid")
 	s.app.await(t, "committed paid")
 	s.Settled(t)
+
 	s.DB.Exec(t, `CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
 		CREATE TRIGGER hold AFTER INSERT ON outbox FOR EACH ROW WHEN (new.payload->>'status' = 'cancelled') EXECUTE FUNCTION hold()`)
 	gate := s.DB.Connect(t)
 	if _, err := gate.Exec(t.Context(), "SELECT pg_advisory_lock(1)"); err != nil {
 		t.Fatal(err)
 	}
+
 	waiting := func() string {
 		return s.DB.Text(t, "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND usename = '"+s.service+"'")
 	}
+
 	s.request(t, "cancelled")
 	fixture.Await(t, "the cancellation is held", func() bool { return waiting() == "1" })
 	s.relay.Pause(t)
 	s.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND usename = '"+s.Role()+"'")
+
 	s.request(t, "shipped")
 	fixture.Await(t, "the shipment commits or waits", func() bool { return waiting() == "2" || strings.Contains(s.app.log.String(), "committed shipped") })
 	if err := gate.Close(t.Context()); err != nil {
@@ -83,6 +87,7 @@ func (s *service) race(t *testing.T) (final, published string) {
 	if err := json.Unmarshal(last.Value, &payload); err != nil {
 		t.Fatalf("the value is %s: %v", last.Value, err)
 	}
+
 	eventType, _ := harness.HeaderOf(last, "event_type")
 	if last.Topic != s.Service+".order" || string(last.Key) != "10000042" || eventType != "OrderStatusChanged" {
 		t.Errorf("the record has the topic %s, the key %q and the type %q", last.Topic, last.Key, eventType)
@@ -149,6 +154,7 @@ func (s *service) checkConsumer(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	s.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '10000042', 'OrderNoted', '[]')")
 	s.request(t, "returned")
 	s.DB.Eventually(fixture.Within(t, 2*fixture.Limit), t, "1", "SELECT count(*) FROM handled WHERE status = 'returned'")

@@ -31,6 +31,7 @@ func testSpringBoot(t *testing.T, boot stack) {
 		fixture.Contains(t, s.app.log.String(), "Attempt 11 failed", `violates check constraint "outage"`)
 		s.checkSelectIsNeeded(t)
 	})
+
 	t.Run("without the lock", func(t *testing.T) { checkLockIsNeeded(t, boot, ", LockModeType.PESSIMISTIC_WRITE") })
 	t.Run("after migrate up", func(t *testing.T) {
 		p := newProject(t, boot)
@@ -51,6 +52,7 @@ func testSpringKafkaPitfalls(t *testing.T, boot stack) {
 	s.failConsumer(t, 10)
 	s.request(t, "paid")
 	s.app.await(t, "committed paid")
+
 	s.request(t, "shipped")
 	s.app.await(t, "committed shipped")
 	s.Settled(t)
@@ -71,6 +73,7 @@ func testSpringKafkaPitfalls(t *testing.T, boot stack) {
 	if log := s.app.log.String(); strings.Contains(log, "without a type:") || !strings.Contains(log, "No type information in headers") {
 		t.Error("the deserializer has not failed for the lack of a type")
 	}
+
 	// Without the page's error handler, the first event is skipped.
 	s.DB.Eventually(fixture.Within(t, fixture.Limit), t, "10000042 shipped", handled)
 }

@@ -35,6 +35,7 @@ func TestMigrationTools(t *testing.T) {
 	// The second inbox keeps the last file from repairing the inbox that --functions has installed.
 	withFunctions := strings.NewReplacer("walrelay migrate print --all", messages+"walrelay migrate print --all --notify --functions",
 		"migrate inbox", "migrate inbox --table inbox2")
+
 	psql := stack{heading: knex.heading, project: knex.project, probe: "command -v psql"} // any project with the files of saveSQL
 	for variant, commands := range map[string]*strings.Replacer{"as in the manual": nil, "with functions": withFunctions} {
 		t.Run(variant, func(t *testing.T) {
@@ -45,6 +46,7 @@ func TestMigrationTools(t *testing.T) {
 				p.run(t, p.owner, migrate)
 				return p.DB.Catalog(t)
 			}
+
 			want := catalog(t, psql, "psql -Xq -v ON_ERROR_STOP=1 -f outbox.sql -f inbox.sql")
 			for _, tool := range []struct {
 				name    string

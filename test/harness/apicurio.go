@@ -38,21 +38,25 @@ func StartApicurio(t testing.TB) *SchemaRegistry {
 	if errors.Is(err, jars.ErrUnavailable) {
 		Skip(t, "Apicurio Registry", err.Error())
 	}
+
 	ports, portErr := localdev.FreePorts(1)
 	log, logErr := os.Create(filepath.Join(t.TempDir(), "apicurio.log"))
 	if err := errors.Join(err, portErr, logErr); err != nil {
 		t.Fatal(err)
 	}
 	defer log.Close()
+
 	server := program.CommandContext(t.Context(), install.Java, "-Xmx400m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
 		"-Dquarkus.http.host=127.0.0.1", fmt.Sprint("-Dquarkus.http.port=", ports[0]),
 		"-jar", filepath.Join(install.Folder, "app", "apicurio-registry-app-"+apicurioVersion+"-runner.jar"))
+
 	server.Dir = t.TempDir()
 	server.Stdout = log
 	server.Stderr = log
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	starting, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	exited := make(chan error, 1)
 	go func() { defer cancel(); exited <- server.Wait() }()
@@ -63,12 +67,14 @@ func StartApicurio(t testing.TB) *SchemaRegistry {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for ; starting.Err() == nil; time.Sleep(100 * time.Millisecond) {
 		_, err = r.client.Subjects(starting)
 		if err == nil {
 			return r
 		}
 	}
+
 	output, _ := os.ReadFile(log.Name())
 	t.Fatalf("Apicurio Registry did not start: %v\n%s", err, output)
 	return nil

@@ -38,10 +38,12 @@ func NewAuthority(t testing.TB, name string) *Authority {
 		SerialNumber: serial(t), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &a.key.PublicKey, a.key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	a.cert, err = x509.ParseCertificate(der)
 	if err != nil {
 		t.Fatal(err)
@@ -58,6 +60,7 @@ func (a *Authority) Issue(t testing.TB, commonName string, validUntil time.Time,
 		SerialNumber: serial(t), Subject: pkix.Name{CommonName: commonName}, NotBefore: time.Now().Add(-2 * time.Hour), NotAfter: validUntil,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
+
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {
 			template.IPAddresses = append(template.IPAddresses, ip)
@@ -65,15 +68,18 @@ func (a *Authority) Issue(t testing.TB, commonName string, validUntil time.Time,
 			template.DNSNames = append(template.DNSNames, host)
 		}
 	}
+
 	key := newKey(t)
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, &key.PublicKey, a.key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	base := filepath.Join(a.dir, template.SerialNumber.Text(16))
 	c := Certificate{CertFile: base + ".crt", KeyFile: base + ".key", Both: base + ".pem"}
 	chain := append(encode("CERTIFICATE", der), encode("CERTIFICATE", a.cert.Raw)...)

@@ -12,11 +12,13 @@ func Compare(b *testing.B, bare, ours func() error) {
 	b.Helper()
 	run := []func() error{bare, ours}
 	took := [2][]time.Duration{}
+
 	for _, f := range run { // warm up the prepared statements
 		if err := f(); err != nil {
 			b.Fatal(err)
 		}
 	}
+
 	for n := 0; b.Loop(); n++ {
 		for i := range run {
 			which := (i + n) % len(run)
@@ -27,6 +29,7 @@ func Compare(b *testing.B, bare, ours func() error) {
 			took[which] = append(took[which], time.Since(began))
 		}
 	}
+
 	median := func(d []time.Duration) float64 { slices.Sort(d); return float64(d[len(d)/2]) }
 	b.ReportMetric(median(took[0])/1e3, "µs-bare")
 	b.ReportMetric(median(took[1])/1e3, "µs-ours")

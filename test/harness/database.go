@@ -57,6 +57,7 @@ func (db *Database) Connect(t testing.TB) *pgx.Conn {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
+
 	conn, err := pgx.Connect(ctx, db.URL())
 	if err != nil {
 		t.Fatal(err)
@@ -81,12 +82,14 @@ func (db *Database) Text(t testing.TB, sql string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	db.cached.Lock()
 	defer db.cached.Unlock()
 	if conn := db.cached.conn; conn == nil || conn.Ping(ctx) != nil { // the server may have restarted
 		db.cached.conn = open(ctx, t, db.URL())
 		t.Cleanup(db.closeCached)
 	}
+
 	results := exec(ctx, t, db.cached.conn, sql)
 	last := results[len(results)-1]
 	if len(last.Rows) == 0 {
@@ -156,12 +159,14 @@ func (db *Database) DropRole(t testing.TB, role string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
+
 	conn, err := pgx.Connect(ctx, db.URL())
 	if err != nil {
 		t.Error(err)
 		return
 	}
 	defer conn.Close(ctx)
+
 	quoted := pgx.Identifier{role}.Sanitize()
 	if _, err := conn.PgConn().Exec(ctx, "DROP OWNED BY "+quoted+"; DROP ROLE "+quoted).ReadAll(); err != nil {
 		t.Errorf("drop role %s: %v", role, err)
@@ -172,33 +177,40 @@ func (db *Database) drop(ctx context.Context) error {
 	if err := db.rollBackPrepared(ctx); err != nil {
 		return err
 	}
+
 	conn, err := pgx.Connect(ctx, db.Server.URL("postgres"))
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
 	// Block new sessions first, or a client could reconnect and acquire a slot again.
 	if _, err := conn.Exec(ctx, "ALTER DATABASE "+pgx.Identifier{db.Name}.Sanitize()+" ALLOW_CONNECTIONS false"); err != nil {
 		return fmt.Errorf("close it to new sessions: %w", err)
 	}
+
 	for {
 		if _, err := conn.Exec(ctx, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1", db.Name); err != nil {
 			return fmt.Errorf("end its sessions: %w", err)
 		}
+
 		_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE database = $1", db.Name)
 		if err == nil {
 			break
 		}
+
 		var inUse *pgconn.PgError
 		if !errors.As(err, &inUse) || inUse.Code != "55006" { // object_in_use: the walsender is still exiting
 			return fmt.Errorf("drop its slots: %w", err)
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("drop its slots: %w", err)
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
+
 	if _, err := conn.Exec(ctx, "DROP DATABASE "+pgx.Identifier{db.Name}.Sanitize()+" WITH (FORCE)"); err != nil {
 		return fmt.Errorf("drop it: %w", err)
 	}
@@ -213,10 +225,12 @@ func (db *Database) rollBackPrepared(ctx context.Context) error {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
 	rows, err := conn.Query(ctx, "SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts WHERE database = current_database()")
 	if err != nil {
 		return fmt.Errorf("look for prepared transactions: %w", err)
 	}
+
 	statements, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil {
 		return fmt.Errorf("look for prepared transactions: %w", err)

@@ -63,6 +63,7 @@ func inheritedServer(t testing.TB, major int) *Server {
 	if requested, err := requestedMajors(); err == nil && major == 0 && len(requested) > 0 {
 		major = requested[0]
 	}
+
 	for _, e := range endpoints() {
 		if major == 0 || e.Major == major {
 			return &Server{Major: e.Major, tcp: e.TCP, socket: e.Socket}

@@ -53,6 +53,7 @@ func (b *fakeBroker) Start(context.Context) error {
 	if b.mu.running != nil {
 		return errors.New("kfake is already running")
 	}
+
 	running, err := localdev.StartBroker(localdev.BrokerOptions{Port: b.port, DataDir: filepath.Join(b.dir.Path, "data")})
 	if err != nil {
 		return err

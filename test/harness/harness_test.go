@@ -57,6 +57,7 @@ func TestRequestedMajors(t *testing.T) {
 			t.Errorf("%q: %v, %v", text, got, err)
 		}
 	}
+
 	t.Setenv(EnvVersions, "fifteen")
 	if _, err := requestedMajors(); err == nil {
 		t.Error("a non-numeric major version was accepted")
@@ -84,6 +85,7 @@ func TestCleanupDropsDatabase(t *testing.T) {
 			if _, err := conn.Exec(t.Context(), "SELECT pg_create_logical_replication_slot($1, 'pgoutput')", slot); err != nil {
 				t.Fatal(err)
 			}
+
 			db.Exec(t, "CREATE TABLE x (n int)")
 			db.Exec(t, "BEGIN; INSERT INTO x VALUES (1); PREPARE TRANSACTION '"+slot+"'")
 			got := db.Text(t, "SELECT current_setting('server_version_num')::int / 10000")
@@ -92,6 +94,7 @@ func TestCleanupDropsDatabase(t *testing.T) {
 			}
 			db.Eventually(within(t, 5*time.Second), t, "1", "SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()")
 		})
+
 		left := "SELECT (SELECT count(*) FROM pg_database WHERE datname = '" + db.Name + "') + " +
 			"(SELECT count(*) FROM pg_replication_slots WHERE database = '" + db.Name + "')"
 		if got := (&Database{Server: s, Name: "postgres"}).Text(t, left); got != "0" {
@@ -106,6 +109,7 @@ func TestSharedServerIsTheSame(t *testing.T) {
 	if a.URL("x") != b.URL("x") || a.SocketURL("x") != b.SocketURL("x") {
 		t.Errorf("%v and %v", a, b)
 	}
+
 	other := Postgres(t, Setting("work_mem", "9MB"))
 	db := other.Database(t)
 	if got := db.Text(t, "SELECT current_setting('work_mem') || current_setting('fsync')"); got != "9MBoff" {
@@ -129,6 +133,7 @@ func TestFreshServerMayBeKilled(t *testing.T) {
 	if err := s.Control().Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	db.Exec(t, "INSERT INTO x VALUES (1)")
 	if err := s.Control().Stop(t.Context(), localdev.Fast); err != nil {
 		t.Fatal(err)
@@ -144,6 +149,7 @@ func TestSharedKafka(t *testing.T) {
 	if err := results.FirstErr(); err != nil {
 		t.Fatal(err)
 	}
+
 	consumer := c.ConsumeMatching(t, "^"+topic+"$")
 	records, err := consumer.Events(ctx, 1)
 	if err != nil {
@@ -152,6 +158,7 @@ func TestSharedKafka(t *testing.T) {
 	if id, ok := EventIDOf(records[0]); !ok || id.String() != string(header.Value) {
 		t.Errorf("event id %s, %v", id, ok)
 	}
+
 	short, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 	defer cancel()
 	if _, err := consumer.Events(short, 2); !errors.Is(err, context.DeadlineExceeded) {
@@ -178,14 +185,17 @@ func TestOwnKafka(t *testing.T) {
 			t.Fatalf("%d records, %v", len(records), err)
 		}
 	}
+
 	c.Proxy.Pause()
 	acked := make(chan error, 1)
 	client.Produce(ctx, &kgo.Record{Topic: topic}, func(_ *kgo.Record, err error) { acked <- err })
+
 	select {
 	case err := <-acked:
 		t.Errorf("acknowledged (%v) through a paused proxy", err)
 	case <-time.After(200 * time.Millisecond):
 	}
+
 	if err := c.DirectClient(t).Ping(ctx); err != nil {
 		t.Errorf("around the proxy: %v", err)
 	}
@@ -202,6 +212,7 @@ func echo(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -229,6 +240,7 @@ func TestProxyInjectsFaults(t *testing.T) {
 		t.Cleanup(func() { conn.Close() })
 		return conn, conn.SetDeadline(time.Now().Add(10 * time.Second))
 	}
+
 	dial := func() net.Conn {
 		conn, err := open()
 		if err != nil {
@@ -236,6 +248,7 @@ func TestProxyInjectsFaults(t *testing.T) {
 		}
 		return conn
 	}
+
 	roundTrip := func(conn net.Conn) (time.Duration, error) {
 		begin := time.Now()
 		if _, err := conn.Write([]byte("x")); err != nil {
@@ -244,25 +257,30 @@ func TestProxyInjectsFaults(t *testing.T) {
 		_, err := conn.Read(make([]byte, 1))
 		return time.Since(begin), err
 	}
+
 	conn := dial()
 	if _, err := roundTrip(conn); err != nil {
 		t.Fatal(err)
 	}
+
 	p.Delay(50 * time.Millisecond)
 	if took, err := roundTrip(conn); err != nil || took < 100*time.Millisecond {
 		t.Errorf("answered after %s, %v; want 50 ms each way", took, err)
 	}
+
 	p.Delay(0)
 	p.Rate(20) // a byte takes 50 ms
 	if took, err := roundTrip(conn); err != nil || took < 100*time.Millisecond {
 		t.Errorf("answered after %s, %v; want 50 ms each way", took, err)
 	}
+
 	p.Rate(0)
 	p.Pause()
 	conn.SetDeadline(time.Now().Add(100 * time.Millisecond))
 	if _, err := roundTrip(conn); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("while paused: %v", err)
 	}
+
 	conn.SetDeadline(time.Now().Add(10 * time.Second))
 	p.Resume()
 	if _, err := conn.Read(make([]byte, 1)); err != nil {
@@ -271,16 +289,19 @@ func TestProxyInjectsFaults(t *testing.T) {
 	if got := p.Connections(); got != 1 {
 		t.Errorf("%d connections", got)
 	}
+
 	p.Cut()
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("after Cut: %v", err)
 	}
+
 	p.Refuse()
 	if conn, err := open(); err == nil { // the dial itself may be reset
 		if _, err := roundTrip(conn); err == nil {
 			t.Error("answered although connections are refused")
 		}
 	}
+
 	p.Resume()
 	if _, err := roundTrip(dial()); err != nil {
 		t.Errorf("after Resume: %v", err)

@@ -78,6 +78,7 @@ func Kafka(t testing.TB) *Cluster {
 		}
 		return &Cluster{What: what, Real: what != whatFake, addr: addr}
 	}
+
 	shared.Lock()
 	defer shared.Unlock()
 	if shared.cluster == nil {
@@ -101,12 +102,14 @@ func OwnKafka(t testing.TB, opts ...KafkaOption) *Cluster {
 	for _, o := range opts {
 		o(&c)
 	}
+
 	var proxy *Proxy
 	advertised := ""
 	if c.proxied {
 		proxy = NewProxy(t)
 		advertised = proxy.Addr()
 	}
+
 	cluster, why, err := startKafka(ctx, mayFetch(), nil, advertised, c.more...)
 	if err != nil {
 		t.Fatal(err)
@@ -122,6 +125,7 @@ func OwnKafka(t testing.TB, opts ...KafkaOption) *Cluster {
 		}
 		Note(t.Name()+" with Apache Kafka", "ran with kfake: "+why)
 	}
+
 	cluster.owned = true
 	if proxy != nil {
 		proxy.To(cluster.addr)
@@ -158,6 +162,7 @@ func startKafka(ctx context.Context, fetch bool, progress func(string), advertis
 	if !errors.Is(err, kraft.ErrUnavailable) {
 		return nil, "", err
 	}
+
 	why := err.Error()
 	engine, err := kraft.FindEngine(ctx, fetch)
 	if err == nil {
@@ -169,6 +174,7 @@ func startKafka(ctx context.Context, fetch bool, progress func(string), advertis
 	} else {
 		why += "; " + err.Error()
 	}
+
 	b, err := newFake()
 	if err != nil {
 		return nil, "", err
@@ -285,6 +291,7 @@ func (c *Cluster) Topic(t testing.TB, partitions int) string {
 			t.Logf("topic %s is left over: %v", topic, err) // the broker may be stopped
 		}
 	})
+
 	// The controller has answered, but a busy broker learns of the topic later than a producer gives up.
 	for {
 		topics, err := admin.ListTopics(ctx, topic)

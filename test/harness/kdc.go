@@ -46,12 +46,15 @@ func NewKDCFor(t testing.TB, realm string) *KDC {
 		Note("Kerberos", "it is not installed (Debian's packages krb5-kdc and krb5-admin-server)")
 		return nil
 	}
+
 	ports, err := localdev.FreePorts(1)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	k := &KDC{Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(ports[0])), dir: t.TempDir(), programs: filepath.Dir(path)}
 	k.Config = krb5Config(t, realm, k.Addr)
+
 	// .ci/install unpacks the packages, so their libraries are found relative to the programs.
 	libraries, _ := filepath.Glob(filepath.Join(k.programs, "../lib/*-linux-gnu")) // the patterns are valid
 	more, _ := filepath.Glob(filepath.Join(k.programs, "../../lib/*-linux-gnu"))
@@ -59,6 +62,7 @@ func NewKDCFor(t testing.TB, realm string) *KDC {
 	for _, dir := range libraries {
 		modules += "db_module_dir = " + filepath.Join(dir, "krb5/plugins/kdb") + "\n"
 	}
+
 	profile := filepath.Join(k.dir, "kdc.conf")
 	write(t, profile, fmt.Appendf(nil, `[kdcdefaults]
 kdc_listen = %[1]s
@@ -71,6 +75,7 @@ kdc_tcp_listen = %[1]s
   key_stash_file = %[4]s/stash
 }
 `, k.Addr, modules, realm, k.dir))
+
 	k.environ = append(os.Environ(), "KRB5_CONFIG="+k.Config, "KRB5_KDC_PROFILE="+profile, "LD_LIBRARY_PATH="+strings.Join(append(libraries, more...), ":"))
 	k.run(t, "kdb5_util", "create", "-s", "-P", "master")
 	k.start(t)
@@ -112,6 +117,7 @@ func (k *KDC) start(t testing.TB) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = process.Kill() }) // it may have exited
+
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		conn, err := net.Dial("tcp", k.Addr)
 		if err == nil {

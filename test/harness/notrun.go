@@ -31,6 +31,7 @@ func Note(what, why string) {
 	if path == "" {
 		return
 	}
+
 	// One write of one line: several test binaries append at the same time.
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -38,6 +39,7 @@ func Note(what, why string) {
 		return
 	}
 	defer f.Close()
+
 	line := strings.Join(strings.Fields(what+": "+why), " ")
 	if _, err := fmt.Fprintln(f, line); err != nil {
 		fmt.Fprintln(os.Stderr, "harness: note what could not run:", err)
@@ -54,12 +56,14 @@ func KeepLog(log, name string) string {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err.Error()
 	}
+
 	kept := filepath.Join(dir, fmt.Sprintf("%s-%s-%d.log", clean(name, "-"), time.Now().Format("150405.000"), os.Getpid()))
 	from, err := os.Open(log)
 	if err != nil {
 		return err.Error()
 	}
 	defer from.Close()
+
 	to, err := os.Create(kept)
 	if err != nil {
 		return err.Error()

@@ -22,20 +22,24 @@ func PgBouncer(t testing.TB, server, mode string) string {
 	if err != nil {
 		Skip(t, "the real PgBouncer", "it is not installed (Debian's package pgbouncer)")
 	}
+
 	host, port, err := net.SplitHostPort(server)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	free, err := localdev.FreePorts(1)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(free[0]))
 	dir, err := os.MkdirTemp("", "pgbouncer") // t.TempDir is not readable by other users
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	settings := filepath.Join(dir, "ini")
 	text := fmt.Sprintf("[databases]\n* = host=%s port=%s user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n"+
 		"listen_port = %d\nunix_socket_dir =\nauth_type = any\npool_mode = %s\n",
@@ -46,6 +50,7 @@ func PgBouncer(t testing.TB, server, mode string) string {
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	args := []string{settings}
 	if os.Getuid() == 0 { // PgBouncer refuses to run as root
 		args = append([]string{"-u", "nobody"}, args...)
@@ -63,6 +68,7 @@ func startPooler(t testing.TB, pooler *program.Cmd, stop syscall.Signal, address
 		_ = pooler.Process.Signal(stop)
 		_ = pooler.Wait()
 	})
+
 	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		conn, err := net.Dial("tcp", address)
 		if err == nil {

@@ -21,19 +21,23 @@ func Pgpool(t testing.TB, server string) string {
 	if err != nil {
 		Skip(t, "the real Pgpool-II", "it is not installed (Debian's package pgpool2)")
 	}
+
 	host, port, err := net.SplitHostPort(server)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	free, err := localdev.FreePorts(1)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir, err := os.MkdirTemp("", "pgpool") // t.TempDir is too long for the path of a socket
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	text := fmt.Sprintf(`backend_clustering_mode = 'streaming_replication'
 backend_hostname0 = '%s'
 backend_port0 = %s
@@ -45,9 +49,11 @@ pcp_listen_addresses = ''
 pool_passwd = ''
 pid_file_name = '%s/pid'
 `, host, port, free[0], dir)
+
 	for _, setting := range []string{"socket_dir", "pcp_socket_dir", "wd_ipc_socket_dir", "logdir"} {
 		text += fmt.Sprintf("%s = '%s'\n", setting, dir)
 	}
+
 	settings := filepath.Join(dir, "pgpool.conf")
 	if err := os.WriteFile(settings, []byte(text), 0o644); err != nil {
 		t.Fatal(err)

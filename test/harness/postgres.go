@@ -78,16 +78,19 @@ func Postgres(t testing.TB, opts ...Option) *Server {
 			return s
 		}
 	}
+
 	binaries := binariesFor(t, ctx, c.major)
 	key := fmt.Sprint(binaries.Major, c.settings) // fmt sorts a map's keys
 	shared.Lock()
 	defer shared.Unlock()
+
 	server := shared.postgres[key]
 	if server == nil {
 		settings := Settings()
 		for name, value := range c.settings {
 			settings[name] = value
 		}
+
 		var err error
 		server, err = StartPostgres(context.WithoutCancel(ctx), localdev.Options{Binaries: binaries, Settings: settings, NoSync: true})
 		if err != nil {
@@ -156,6 +159,7 @@ func EachVersion(t *testing.T, test func(t *testing.T, server *Server), opts ...
 	if len(majors) == 0 {
 		Skip(t, t.Name(), "no PostgreSQL is installed")
 	}
+
 	for _, major := range majors {
 		t.Run(fmt.Sprintf("postgres-%d", major), func(t *testing.T) {
 			test(t, Postgres(t, append(slices.Clone(opts), Major(major))...))
@@ -203,6 +207,7 @@ func requestedMajors() ([]int, error) {
 	if text == "all" {
 		return released(), nil
 	}
+
 	var majors []int
 	for word := range strings.SplitSeq(text, ",") {
 		major, err := strconv.Atoi(strings.TrimSpace(word))
@@ -226,6 +231,7 @@ func binariesFor(t testing.TB, ctx context.Context, major int) localdev.Binaries
 	case major != 0 && !slices.Contains(majors, major):
 		Only(t, Versions)
 	}
+
 	binaries, err := findBinaries(ctx, major, nil)
 	if err != nil {
 		what := "PostgreSQL"

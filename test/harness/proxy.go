@@ -39,6 +39,7 @@ func NewProxy(t testing.TB) *Proxy {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := &Proxy{listener: listener}
 	p.mu.changed = sync.NewCond(&p.mu)
 	p.mu.open = map[*net.TCPConn]struct{}{}
@@ -127,11 +128,13 @@ func (p *Proxy) connect(client *net.TCPConn) {
 		reset(client)
 		return
 	}
+
 	conn, err := net.DialTimeout("tcp", target, 5*time.Second)
 	if err != nil {
 		reset(client)
 		return
 	}
+
 	server := conn.(*net.TCPConn)
 	p.mu.Lock()
 	if p.mu.closed {
@@ -140,6 +143,7 @@ func (p *Proxy) connect(client *net.TCPConn) {
 		reset(server)
 		return
 	}
+
 	p.mu.open[client] = struct{}{}
 	p.mu.open[server] = struct{}{}
 	p.mu.Unlock()
@@ -195,6 +199,7 @@ func (p *Proxy) throttle(conn *net.TCPConn, n int) bool {
 		time.Sleep(delay)
 		p.mu.Lock()
 	}
+
 	for {
 		if _, open := p.mu.open[conn]; !open {
 			return false

@@ -83,6 +83,7 @@ func stopShared(failed bool) error {
 		}
 		errs = append(errs, s.Close())
 	}
+
 	if c := shared.cluster; c != nil {
 		if failed && c.LogPath() != "" {
 			fmt.Fprintln(os.Stderr, "harness: log kept:", KeepLog(c.LogPath(), "kafka"))

@@ -42,6 +42,7 @@ func StartPostgres(ctx context.Context, o localdev.Options) (*localdev.Server, e
 	if err != nil {
 		return nil, err
 	}
+
 	o.Files = map[string][]byte{"server.crt": certificate, "server.key": key, "pg_hba.conf": []byte(HBA)}
 	settings := map[string]string{"ssl": "on"}
 	maps.Copy(settings, o.Settings)
@@ -50,6 +51,7 @@ func StartPostgres(ctx context.Context, o localdev.Options) (*localdev.Server, e
 	if err != nil {
 		return nil, err
 	}
+
 	conn, err := pgx.Connect(ctx, server.SocketURL("postgres"))
 	if err == nil {
 		// The server may be set up to wait for a synchronous standby that does not exist yet.
@@ -87,11 +89,13 @@ func SelfSigned() (certificate, key []byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: "127.0.0.1"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().AddDate(0, 1, 0),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &private.PublicKey, private)
 	if err != nil {
 		return nil, nil, err

@@ -17,10 +17,12 @@ func (db *Database) StallWalsenders(t testing.TB) (resume func()) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	table := "stall.t" + db.Text(t, "SELECT pg_current_xact_id()")
 	writer := db.Connect(t).PgConn()
 	locker := db.Connect(t).PgConn()
 	defer writer.Close(ctx)
+
 	exec(ctx, t, writer, fmt.Sprintf(`CREATE SCHEMA IF NOT EXISTS stall; CREATE TABLE %[1]s (v text); ALTER TABLE %[1]s ENABLE ROW LEVEL SECURITY;
 		CREATE POLICY large ON %[1]s USING (v = '%[2]s')`, table, db.Text(t, "SELECT string_agg(md5(n::text), '') FROM generate_series(1, 300) n")))
 	exec(ctx, t, writer, "BEGIN; INSERT INTO "+table+" VALUES ('')") // the writer loads the policy too
@@ -28,6 +30,7 @@ func (db *Database) StallWalsenders(t testing.TB) (resume func()) {
 	exec(ctx, t, writer, "COMMIT")
 	db.Eventually(ctx, t, "t", `SELECT bool_and(wait_event_type IS NOT DISTINCT FROM 'Lock') FROM pg_stat_activity
 		WHERE datname = current_database() AND backend_type = 'walsender' AND query LIKE 'START_REPLICATION%'`)
+
 	return func() {
 		t.Helper()
 		exec(t.Context(), t, locker, "ROLLBACK")

@@ -47,6 +47,7 @@ func forwardStartup(client, server net.Conn, filter StartupFilter) bool {
 		if err != nil {
 			return false
 		}
+
 		switch msg := first.(type) {
 		case *pgproto3.SSLRequest, *pgproto3.GSSEncRequest:
 			if _, err := client.Write([]byte("N")); err != nil {
@@ -62,12 +63,14 @@ func forwardStartup(client, server net.Conn, filter StartupFilter) bool {
 				return false
 			}
 		}
+
 		front.Send(first)
 		if front.Flush() != nil {
 			return false
 		}
 		break
 	}
+
 	for {
 		msg, err := front.Receive()
 		if err != nil {
@@ -76,6 +79,7 @@ func forwardStartup(client, server net.Conn, filter StartupFilter) bool {
 		if key, ok := msg.(*pgproto3.BackendKeyData); ok {
 			key.ProcessID += pidOffset
 		}
+
 		back.Send(msg)
 		_, ready := msg.(*pgproto3.ReadyForQuery)
 		if err := back.Flush(); err != nil || ready {

@@ -21,6 +21,7 @@ func (s *Server) Statements(t testing.TB, application string) []Statement {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var all []Statement
 	for line := range strings.Lines(string(text)) {
 		at, rest, found := strings.Cut(line, " "+application+"|LOG:  ")

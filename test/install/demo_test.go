@@ -24,12 +24,14 @@ func TestCtrlCStopsMakeDemoCleanly(t *testing.T) {
 			cmd.Env = append(cmd.Env, variable)
 		}
 	}
+
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	read, write, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer read.Close()
+
 	cmd.Stdout = write
 	cmd.Stderr = write
 	if err := cmd.Start(); err != nil {
@@ -52,11 +54,13 @@ func TestCtrlCStopsMakeDemoCleanly(t *testing.T) {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGINT)
 		_, _ = io.Copy(&output, read)
 	}()
+
 	select {
 	case <-interrupted:
 	case <-fixture.Within(t, 2*fixture.Limit).Done():
 		t.Fatal("the demo does not end")
 	}
+
 	_ = cmd.Wait() // make is expected to die of SIGINT
 	if text := output.String(); !strings.Contains(text, "0 lost, 0 duplicates") || strings.Contains(text, "Error") {
 		t.Errorf("make demo says:\n%s", text)

@@ -60,6 +60,7 @@ func TestFromGitURL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, content := range map[string]string{"main.go": service, "go.sum": string(sums)} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o644); err != nil {
 			t.Fatal(err)
@@ -87,14 +88,17 @@ func gitServer(t *testing.T) (environ []string, version string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	bare := filepath.Join(dir, "walrelay.git")
 	command(t, dir, nil, "git", "init", "--quiet", "--bare", bare)
+
 	git := func(args ...string) string {
 		t.Helper()
 		return strings.TrimSpace(command(t, root, nil, "git", append([]string{"--git-dir", bare, "--work-tree", root,
 			"-c", "user.name=test", "-c", "user.email=test@example.com"}, args...)...))
 	}
+
 	git("add", "--all")
 	git("commit", "--quiet", "--no-gpg-sign", "--message", "walrelay")
 	version = "v0.1.0-t" + git("rev-parse", "HEAD")[:12]
@@ -105,6 +109,7 @@ func gitServer(t *testing.T) (environ []string, version string) {
 	if err := os.WriteFile(config, []byte(content), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	modules := strings.TrimSpace(command(t, root, nil, "go", "env", "GOMODCACHE"))
 	t.Cleanup(func() {
 		left, err := filepath.Glob(filepath.Join(modules, "cache/download", repository, "@v", version+".*"))
@@ -117,6 +122,7 @@ func gitServer(t *testing.T) (environ []string, version string) {
 			}
 		}
 	})
+
 	// With -trimpath, the build finds the dependencies in the cache that make has filled.
 	return []string{"GIT_CONFIG_GLOBAL=" + config, "GOPRIVATE=git.example.com", "GOFLAGS=-modcacherw -trimpath"}, version
 }

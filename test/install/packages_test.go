@@ -76,6 +76,7 @@ func TestRelease(t *testing.T) {
 	if archiveOnly {
 		return
 	}
+
 	t.Run("deb", func(t *testing.T) {
 		if _, err := exec.LookPath("dpkg"); err != nil || runtime.GOOS != "linux" {
 			harness.Skip(t, "the .deb", "this machine has no dpkg")
@@ -112,6 +113,7 @@ func testChecksums(t *testing.T, dist string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	sums := string(read(t, filepath.Join(dist, "checksums.txt")))
 	for _, file := range files {
 		name := file.Name()
@@ -142,21 +144,25 @@ func testDeb(t *testing.T, f *fixture.Fixture, deb string) {
 	if len(times) != 1 {
 		t.Errorf("the files have %d times, not the commit's alone", len(times))
 	}
+
 	root := t.TempDir()
 	for _, dir := range []string{"updates", "info"} {
 		if err := os.MkdirAll(filepath.Join(root, "var/lib/dpkg", dir), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := os.WriteFile(filepath.Join(root, "var/lib/dpkg/status"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	// The temporary root has no shell, so maintainer scripts run without chroot.
 	dpkg := func(args ...string) {
 		t.Helper()
 		command(t, root, []string{"PATH=" + os.Getenv("PATH") + ":/usr/sbin:/sbin"}, "dpkg",
 			append([]string{"--root=" + root, "--force-script-chrootless", "--force-not-root"}, args...)...)
 	}
+
 	dpkg("--path-include=/usr/share/doc/*", "--install", deb) // container images configure dpkg to omit that directory
 	program := filepath.Join(root, "usr/bin/walrelay")
 	settings := filepath.Join(root, "etc/walrelay/walrelay.env")
@@ -168,10 +174,12 @@ func testDeb(t *testing.T, f *fixture.Fixture, deb string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	edited := regexp.MustCompile(`(?m)^#([A-Z_]+=)`).ReplaceAllString(string(example), "$1")
 	if !strings.Contains(edited, "\nLOG_LEVEL=info\n") {
 		t.Fatalf("the example lacks a setting:\n%s", edited)
 	}
+
 	for _, variable := range f.Environ() {
 		name, value, _ := strings.Cut(variable, "=")
 		edited += name + "='" + value + "'\n"
@@ -199,10 +207,12 @@ func verifyUnit(t *testing.T, root string) {
 		harness.Note("the check of walrelay.service", "this machine has no systemd-analyze")
 		return
 	}
+
 	unit, err := os.ReadFile(filepath.Join(root, "usr/lib/systemd/system/walrelay.service"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	here := strings.NewReplacer("=/usr/", "="+root+"/usr/", "=/etc/", "="+root+"/etc/").Replace(string(unit))
 	path := filepath.Join(t.TempDir(), "walrelay.service")
 	if err := os.WriteFile(path, []byte(here), 0o644); err != nil {

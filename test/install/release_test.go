@@ -38,6 +38,7 @@ func taggedClone(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, source := range sources {
 		if strings.HasSuffix(source, "_test.go") {
 			continue
@@ -46,6 +47,7 @@ func taggedClone(t *testing.T) string {
 			t.Fatal(err)
 		}
 	}
+
 	write(t, filepath.Join(clone, "cmd/walrelay/empty.go"), "//go:build !"+runtime.GOARCH+"\n\npackage main\n\nfunc main() {}\n")
 	git(t, clone, "add", "--all")
 	git(t, clone, "commit", "--quiet", "--no-gpg-sign", "--message", "walrelay")
@@ -107,6 +109,7 @@ storage: {filesystem: {rootdirectory: "`+dir+`"}}
 auth: {htpasswd: {realm: test, path: "`+write(t, filepath.Join(dir, "htpasswd"), registryUser+":"+registryBcrypt)+`"}}
 http: {addr: "127.0.0.1:0", tls: {certificate: "`+certificate.CertFile+`", key: "`+certificate.KeyFile+`"}}
 `)
+
 	server := fixture.Program(t, "docker-registry", nil, "serve", config)
 	r := registry{ca: ca.File}
 	fixture.Await(t, "the registry listens", func() (listens bool) {
@@ -158,25 +161,30 @@ func testImage(t *testing.T, r registry, dist string) {
 	if want := r.addr + "/team/walrelay:" + number; image != want {
 		t.Fatalf("the image is %s, want %s", image, want)
 	}
+
 	for arch, machine := range machines {
 		client := r.client(t)
 		buildah := func(args ...string) string {
 			t.Helper()
 			return strings.TrimSpace(command(t, ".", client, "buildah", args...))
 		}
+
 		buildah("from", "--quiet", "--name", arch, "--platform", "linux/"+arch, "--creds", registryUser+":"+registryPassword, image)
 		config := buildah("inspect", "--format", "{{.Docker.Architecture}} {{with .Docker.Config}}{{.User}} {{.Entrypoint}} {{.Healthcheck.Test}}{{end}}", arch)
 		if want := arch + " 65532:65532 [/walrelay] [CMD /walrelay healthcheck]"; config != want {
 			t.Errorf("the image has the configuration %q, want %q", config, want)
 		}
+
 		root := buildah("mount", arch)
 		if !bytes.Contains(read(t, filepath.Join(root, "etc/ssl/certs/ca-certificates.crt")), []byte("BEGIN CERTIFICATE")) {
 			t.Errorf("the image for %s has no CA certificates", arch)
 		}
+
 		archive := unpack(t, dist, "linux", arch)
 		for _, name := range []string{"LICENSE", "licences"} {
 			command(t, ".", nil, "diff", "-r", filepath.Join(archive, name), filepath.Join(root, "usr/share/doc/walrelay", name))
 		}
+
 		binary := read(t, filepath.Join(root, "walrelay"))
 		if file, err := elf.NewFile(bytes.NewReader(binary)); err != nil || file.Machine != machine {
 			t.Errorf("the image for %s has a binary for another machine: %v", arch, err)
@@ -199,6 +207,7 @@ func testChart(t *testing.T, r registry, dist string) {
 	if !bytes.Equal(read(t, chart), read(t, filepath.Join(dist, "walrelay-"+number+".tgz"))) {
 		t.Error("the registry and the release have different charts")
 	}
+
 	var deployment struct {
 		Spec struct {
 			Template struct {
@@ -206,6 +215,7 @@ func testChart(t *testing.T, r registry, dist string) {
 			}
 		}
 	}
+
 	rendered := command(t, dir, client, "helm", "template", "walrelay", chart, "--show-only", "templates/deployment.yaml",
 		"--set", "env.KAFKA_BROKERS=kafka:9092,secrets.DATABASE_URL.name=walrelay,secrets.DATABASE_URL.key=url")
 	if err := yaml.Unmarshal([]byte(rendered), &deployment); err != nil {

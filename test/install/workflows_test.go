@@ -51,6 +51,7 @@ func TestWorkflowsPinActionsAndLimitPermissionsAndTime(t *testing.T) {
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no workflows: %v", err)
 	}
+
 	pinned := regexp.MustCompile(`@[0-9a-f]{40}$`)
 	for _, path := range paths {
 		name := filepath.Base(path)
@@ -58,6 +59,7 @@ func TestWorkflowsPinActionsAndLimitPermissionsAndTime(t *testing.T) {
 		if w.Permissions == nil || len(w.Permissions) > 0 {
 			t.Errorf("%s must start from permissions: {}", name)
 		}
+
 		for id, job := range w.Jobs {
 			want := map[string]string{"contents": "read"}
 			if id == "release" {
@@ -69,6 +71,7 @@ func TestWorkflowsPinActionsAndLimitPermissionsAndTime(t *testing.T) {
 			if job.Uses == "" && job.Timeout == "" {
 				t.Errorf("%s: job %s has no time limit", name, id)
 			}
+
 			for _, s := range job.Steps {
 				if s.Uses != "" && !pinned.MatchString(s.Uses) {
 					t.Errorf("%s: %s is not pinned to a commit", name, s.Uses)
@@ -88,6 +91,7 @@ func TestWorkflowsRunEveryTarget(t *testing.T) {
 		}
 		return all
 	}
+
 	makefile := string(read(t, "../../Makefile"))
 	push := targets("push.yml")
 	for _, target := range append(targets("nightly.yml"), push...) {
@@ -95,11 +99,13 @@ func TestWorkflowsRunEveryTarget(t *testing.T) {
 			t.Errorf("the Makefile has no target %s", target)
 		}
 	}
+
 	_, suites, _ := strings.Cut(strings.ReplaceAll(makefile, "\\\n", ""), "\nTARGETS :=")
 	suites, _, _ = strings.Cut(suites, "\n")
 	if suites == "" {
 		t.Fatal("the Makefile has no variable TARGETS")
 	}
+
 	for target := range strings.FieldsSeq(suites) {
 		if target != "test-apicurio" && target != "test-frameworks" && !slices.Contains(push, target) { // CI leaves those to make test-all
 			t.Errorf("push.yml does not run make %s", target)

@@ -24,10 +24,12 @@ func TestPatchesCompile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := catalogue(os.DirFS("patches"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	known := listPackages(t, root)
 	for _, m := range all {
 		t.Run(m.name, func(t *testing.T) {
@@ -40,6 +42,7 @@ func TestPatchesCompile(t *testing.T) {
 				}
 				dirs[filepath.Dir(file)] = true
 			}
+
 			if err := patched.applyMutant(t.Context(), m); err != nil {
 				t.Fatal(err)
 			}
@@ -47,6 +50,7 @@ func TestPatchesCompile(t *testing.T) {
 				patched.compile(t, m.files, slices.Collect(maps.Keys(dirs)))
 				return
 			}
+
 			for dir := range dirs {
 				if err := known.check(filepath.Join(root, dir), filepath.Join(patched.dir, dir)); err != nil {
 					t.Error(err)
@@ -64,14 +68,17 @@ func (t *tree) compile(tb testing.TB, files, dirs []string) {
 	for _, file := range files {
 		replace[filepath.Join(t.root, file)] = filepath.Join(t.dir, file)
 	}
+
 	b, err := json.Marshal(map[string]any{"Replace": replace})
 	if err != nil {
 		tb.Fatal(err)
 	}
+
 	overlay := filepath.Join(t.dir, "overlay.json")
 	if err := os.WriteFile(overlay, b, 0o644); err != nil {
 		tb.Fatal(err)
 	}
+
 	args := []string{"build", "-overlay", overlay}
 	for _, dir := range dirs {
 		args = append(args, "./"+dir)
@@ -96,6 +103,7 @@ func listPackages(t *testing.T, root string) builds {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	known := make(builds)
 	for dec := json.NewDecoder(bytes.NewReader(out)); ; {
 		var b build
@@ -116,6 +124,7 @@ func (known builds) check(dir, patched string) error {
 		if b.Dir != dir {
 			continue
 		}
+
 		var files []*ast.File
 		for _, name := range b.GoFiles {
 			path := filepath.Join(patched, name)
@@ -128,6 +137,7 @@ func (known builds) check(dir, patched string) error {
 			}
 			files = append(files, f)
 		}
+
 		exports := importer.ForCompiler(fset, runtime.Compiler, func(path string) (io.ReadCloser, error) {
 			return os.Open(known[path].Export)
 		})

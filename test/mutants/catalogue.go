@@ -61,6 +61,7 @@ func catalogue(dir fs.FS) ([]mutant, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var all []mutant
 	var errs []error
 	for _, name := range names {
@@ -86,11 +87,13 @@ func parse(b []byte) (mutant, error) {
 		if file, ok := strings.CutPrefix(line, "+++ b/"); ok {
 			m.files = append(m.files, file)
 		}
+
 		header = header && !strings.HasPrefix(line, "--- ")
 		key, value, ok := strings.Cut(line, ": ")
 		if !header || !ok {
 			continue
 		}
+
 		switch key {
 		case "Bug":
 			m.bug = value
@@ -104,6 +107,7 @@ func parse(b []byte) (mutant, error) {
 			m.catches = append(m.catches, catch{dir: words[0], name: words[1], args: words[2:], timeout: testTimeout})
 		}
 	}
+
 	switch {
 	case m.bug == "":
 		return m, errors.New("the header has no Bug")

@@ -39,14 +39,17 @@ func run(ctx context.Context, only string, list, baseline bool, search int) erro
 	if err != nil {
 		return fmt.Errorf("-only: %w", err)
 	}
+
 	root, err := moduleRoot(ctx)
 	if err != nil {
 		return err
 	}
+
 	all, err := catalogue(os.DirFS(filepath.Join(root, "test", "mutants", "patches")))
 	if err != nil {
 		return err
 	}
+
 	var mutants []mutant
 	for _, m := range all {
 		if search > 0 {
@@ -65,6 +68,7 @@ func run(ctx context.Context, only string, list, baseline bool, search int) erro
 		}
 		return nil
 	}
+
 	began := time.Now()
 	tree, err := copyTree(ctx, root, filepath.Join(root, ".cache", "mutants"))
 	if err != nil {
@@ -75,6 +79,7 @@ func run(ctx context.Context, only string, list, baseline bool, search int) erro
 			return err
 		}
 	}
+
 	var bad []string
 	for _, m := range mutants {
 		fmt.Printf("%-38s ", m.name)
@@ -88,6 +93,7 @@ func run(ctx context.Context, only string, list, baseline bool, search int) erro
 		}
 		fmt.Println(line)
 	}
+
 	fmt.Printf("\n%d mutants, %d caught, in %v\n", len(mutants), len(mutants)-len(bad), time.Since(began).Round(time.Second))
 	if len(bad) > 0 {
 		return fmt.Errorf("not caught: %s (the test output is in %s)", strings.Join(bad, ", "), tree.logs)
@@ -110,11 +116,13 @@ func checkBaseline(ctx context.Context, tree *tree, mutants []mutant) error {
 			if seen[c.String()] {
 				continue
 			}
+
 			seen[c.String()] = true
 			binary, err := tree.build(ctx, c.dir)
 			if err != nil {
 				return err
 			}
+
 			o := tree.test(ctx, binary, c)
 			if ctx.Err() != nil {
 				return errors.New("interrupted")
@@ -135,16 +143,19 @@ func (t *tree) try(ctx context.Context, m mutant) (line string, err error) {
 		return "", err
 	}
 	defer func() { err = errors.Join(err, t.restore(m)) }()
+
 	var by []string
 	var log strings.Builder
 	defer func() {
 		err = errors.Join(err, os.WriteFile(filepath.Join(t.logs, m.name+".log"), []byte(log.String()), 0o644))
 	}()
+
 	for _, c := range m.catches {
 		binary, err := t.build(ctx, c.dir)
 		if err != nil {
 			return "", fmt.Errorf("NOT CAUGHT: %w", err)
 		}
+
 		o := t.test(ctx, binary, c)
 		fmt.Fprintf(&log, "%s\n%s\n", c, o.output)
 		if !o.failed {

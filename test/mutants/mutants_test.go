@@ -14,16 +14,19 @@ func TestCatalogue(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := catalogue(os.DirFS("patches"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range all {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
 			if !slices.Contains(guarantees, m.breaks) {
 				t.Errorf("%q is not a guarantee in docs/concepts/guarantees.md", m.breaks)
 			}
+
 			for _, c := range m.catches {
 				if !hasTest(t, filepath.Join(root, c.dir), c.name) {
 					t.Errorf("%s: there is no such test", c)
@@ -44,10 +47,12 @@ func hasTest(t *testing.T, dir, name string) bool {
 	if i := strings.IndexAny(subtest, `/.*([$`); i >= 0 {
 		subtest = subtest[:i]
 	}
+
 	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var source strings.Builder
 	for _, file := range files {
 		b, err := os.ReadFile(file)
@@ -75,6 +80,7 @@ func TestHasTest(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "x_test.go"), []byte(source), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]bool{
 		"TestNew": true, "TestNew/a_lost": true, "TestNew/wal_exactly-once/17": true, "TestNew/a_(lost|moved)": true,
 		"TestOld": false, "TestNe": false, "TestNew/a_moved": false, "TestNew/wal_at-least-once": false,
@@ -94,6 +100,7 @@ func TestHeader(t *testing.T) {
 	if len(m.catches) != 2 || m.catches[0].String() != "./x TestX/a -y=1" || m.catches[0].pattern() != "^TestX$/^a" {
 		t.Errorf("catches %v", m.catches)
 	}
+
 	for _, bad := range []string{
 		"Breaks: ordered\nCatch: ./x TestX\n" + diff,
 		"Bug: a\nCatch: ./x TestX\n" + diff,

@@ -24,10 +24,12 @@ func (t *tree) build(ctx context.Context, dir string) (binary string, err error)
 	if t.built[dir] {
 		return binary, nil
 	}
+
 	args := []string{"test", "-c", "-vet=off", "-ldflags=-s", "-o", binary}
 	if dir == simulationDir {
 		args = append(args, "-tags=synctests")
 	}
+
 	cmd := exec.CommandContext(ctx, "go", append(args, dir)...)
 	cmd.Dir = t.dir
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -52,6 +54,7 @@ func (t *tree) test(ctx context.Context, binary string, c catch) outcome {
 	if c.dir == simulationDir {
 		cmd.Args = append(cmd.Args, "-sim.shrink=0s")
 	}
+
 	cmd.Dir = filepath.Join(t.dir, c.dir)
 	// A prebuilt program lacks the mutation. Without one, the fixture builds it from the copy.
 	cmd.Env = append(cmd.Environ(), "WALRELAY_BINARY=")
@@ -79,6 +82,7 @@ func (o outcome) summary() string {
 			name = m[1]
 		}
 	}
+
 	var details []string
 	if name == "?" {
 		if ran := ranTest.FindAllStringSubmatch(o.output, -1); len(ran) > 0 {
@@ -86,6 +90,7 @@ func (o outcome) summary() string {
 		}
 		details = append(details, "panicked")
 	}
+
 	var guarantees []string
 	for _, m := range broken.FindAllStringSubmatch(o.output, -1) {
 		if p := fmt.Sprintf("%q", m[1]); !slices.Contains(guarantees, p) {

@@ -37,15 +37,18 @@ func copyTree(ctx context.Context, root, cache string) (*tree, error) {
 	if err := os.RemoveAll(t.logs); err != nil {
 		return nil, err
 	}
+
 	for _, dir := range []string{t.dir, t.bin, t.logs} {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return nil, err
 		}
 	}
+
 	out, err := output(ctx, root, "git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
 	if err != nil {
 		return nil, err
 	}
+
 	wanted := make(map[string]bool)
 	for file := range strings.SplitSeq(string(out), "\x00") {
 		if file == "" {
@@ -59,6 +62,7 @@ func copyTree(ctx context.Context, root, cache string) (*tree, error) {
 			wanted[file] = true
 		}
 	}
+
 	return t, filepath.WalkDir(t.dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -66,6 +70,7 @@ func copyTree(ctx context.Context, root, cache string) (*tree, error) {
 		if d.IsDir() {
 			return nil
 		}
+
 		file, err := filepath.Rel(t.dir, path)
 		if err != nil {
 			return err

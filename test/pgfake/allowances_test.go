@@ -38,6 +38,7 @@ var boundaries = map[pgfake.Allowance]struct {
 		if within {
 			until = txn.End
 		}
+
 		r.exec(fmt.Sprintf("/* walrelay:note */ INSERT INTO walrelay_state VALUES ('outbox', 0, 1, (SELECT (1)), 'streaming', '1:1:', '%s')", until))
 		confirm(r.stream(), txn)
 		if r.srv.Fates(txn)[0].Confirmed == within {
@@ -48,6 +49,7 @@ var boundaries = map[pgfake.Allowance]struct {
 		j := &checkedStream{rig: r, s: r.stream(), a: r.srv.Commit(row("a")), b: r.srv.Commit(row("b"))}
 		j.settled(j.a)
 		j.settled(j.b)
+
 		confirm(j.s, j.b)
 		_ = j.s.conn.Close(context.Background())
 		synctest.Wait()
@@ -55,6 +57,7 @@ var boundaries = map[pgfake.Allowance]struct {
 			r.srv.Crash()
 			r.srv.Start()
 		}
+
 		s := r.stream()
 		synctest.Wait()
 		s.status(j.a.End, j.a.End)
@@ -91,6 +94,7 @@ func TestAllowanceBoundaries(t *testing.T) {
 			if !ok {
 				t.Fatal("the allowance has no neighbouring case that must fail")
 			}
+
 			bubble(t, pgfake.Config{}, func(r *rig) {
 				b.do(r, true)
 				r.expectNoViolations()
@@ -98,6 +102,7 @@ func TestAllowanceBoundaries(t *testing.T) {
 					r.t.Errorf("the case within has needed %v", got)
 				}
 			})
+
 			bubble(t, pgfake.Config{}, func(r *rig) {
 				b.do(r, false)
 				if got := r.srv.Checker().Violations(); len(got) != 1 || !strings.Contains(got[0].Detail, b.detail) {

@@ -14,6 +14,7 @@ func (s *Server) builtin() {
 	for _, verb := range []string{"begin", "start transaction", "commit", "end", "rollback", "abort"} {
 		s.Handle(Statement{Match: verbIs(verb), Run: transaction})
 	}
+
 	s.Handle(Statement{Match: verbIs("set"), Run: set})
 	s.Handle(Statement{Match: verbIs("set constraints"), Run: command("SET CONSTRAINTS")})
 	s.Handle(Statement{Match: verbIs("reset"), Run: reset})
@@ -23,11 +24,13 @@ func (s *Server) builtin() {
 	s.Handle(Statement{Match: Tagged("batch"), Run: beginBatch, Columns: []Column{{"set_config", pgtype.TextOID}}})
 	s.Handle(Statement{Match: verbIs("discard"), Run: command("DISCARD ALL")})
 	s.Handle(Statement{Match: verbIs("deallocate"), Run: command("DEALLOCATE")})
+
 	s.Handle(Statement{
 		Match:   func(sql string) bool { return strings.EqualFold(bare(sql), "select 1") },
 		Columns: []Column{{"?column?", pgtype.Int4OID}},
 		Run:     func(*Call) ([][]any, error) { return [][]any{{int32(1)}}, nil },
 	})
+
 	s.Handle(Statement{
 		Match:   Containing("pg_try_advisory_lock("),
 		Params:  []uint32{pgtype.Int8OID},
@@ -36,6 +39,7 @@ func (s *Server) builtin() {
 			return advisory(c, func(key int64) bool { return s.tryLock(c.Conn, key) })
 		},
 	})
+
 	s.Handle(Statement{
 		Match:   Containing("pg_advisory_unlock("),
 		Params:  []uint32{pgtype.Int8OID},
@@ -98,6 +102,7 @@ func set(call *Call) ([][]any, error) {
 	if m == nil {
 		return nil, &Error{Code: "42601", Message: "pgfake cannot read this SET: " + call.SQL}
 	}
+
 	c := call.Conn
 	name := strings.ToLower(m[2])
 	value := strings.Trim(strings.TrimSpace(m[3]), "'")
@@ -179,6 +184,7 @@ func (s *Server) unlock(c *Conn, key int64) bool {
 	if !taken || l.holder != c {
 		return false
 	}
+
 	l.count--
 	if l.count == 0 {
 		delete(s.locks, key)
@@ -237,6 +243,7 @@ func advisory(c *Call, do func(key int64) bool) ([][]any, error) {
 			keys = append(keys, v)
 		}
 	}
+
 	switch len(keys) {
 	case 1:
 		return [][]any{{do(keys[0])}}, nil

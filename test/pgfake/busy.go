@@ -33,6 +33,7 @@ func (w *walsender) delayLocked(now time.Time) time.Duration {
 	if !w.s.busyLocked() {
 		return 0
 	}
+
 	wait := d.until.Sub(now)
 	if w.timeout > 0 {
 		wait = min(wait, w.lastPing.at.Add(w.timeout/2).Sub(now))

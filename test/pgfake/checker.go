@@ -178,6 +178,7 @@ func (j *Checker) statusLocked(w *walsender, write, flush, apply lsn) {
 				flush, before, v.started)
 		}
 	}
+
 	from := max(v.flush, v.started)
 	v.flush = flush
 	if flush > w.highestSent {
@@ -208,6 +209,7 @@ func (j *Checker) prefixLocked(w *walsender, flush lsn) {
 		p = &prefix{entry: j.s.wal.at(max(w.slot.origin, w.streamCheck.started))}
 		j.prefixes[key] = p
 	}
+
 	r, missing := j.advanceLocked(p, w.slot)
 	if r == nil || flush <= r.txn.Final {
 		return
@@ -238,10 +240,12 @@ func (j *Checker) checkProgressLocked(c *Conn, owner shard.ID, at lsn, ordinal u
 		if key.generation != j.s.generation || j.s.slots[key.slot.name] != key.slot || key.slot.shard != owner {
 			continue
 		}
+
 		r, missing := j.advanceLocked(p, key.slot)
 		if r == nil || at < r.txn.Final {
 			continue
 		}
+
 		n := uint32(0)
 		for _, other := range r.txn.rows {
 			if other == r {
@@ -264,6 +268,7 @@ func (j *Checker) advanceLocked(p *prefix, sl *slot) (blocked *row, missing stri
 		if e.kind != entryCommit || e.txn.Final < sl.origin {
 			continue
 		}
+
 		for ; p.row < len(e.txn.rows); p.row++ {
 			r := e.txn.rows[p.row]
 			if missing := j.missingLocked(sl, r); missing != "" && !j.allowLocked(DeletedBeforeHandover, j.deletedBeforeHandoverLocked(sl, r)) {
@@ -300,6 +305,7 @@ func (j *Checker) deletedBeforeHandoverLocked(sl *slot, r *row) bool {
 	if r.gone != removedByApp {
 		return false
 	}
+
 	for _, v := range slices.Backward(j.s.states) {
 		if v.Snapshot != "" && shardNamed(v.table) == sl.shard {
 			until, err := pglogrepl.ParseLSN(v.Until)

@@ -129,6 +129,7 @@ func TestCheckerDetectsViolations(t *testing.T) {
 				j.settled(j.a)
 				j.s.until(fmt.Sprintf("commit %s", j.b.Final))
 				test.do(j)
+
 				got := r.srv.Checker().Violations()
 				switch {
 				case test.guarantee == "" && len(got) > 0:
@@ -156,6 +157,7 @@ func TestCheckerAllowsSlotRewind(t *testing.T) {
 		j := &checkedStream{rig: r, s: r.stream(), a: r.srv.Commit(row("a")), b: r.srv.Commit(row("b"))}
 		j.settled(j.a)
 		j.settled(j.b)
+
 		slot, _ := r.srv.Slot("s")
 		j.s.until(fmt.Sprintf("commit %s", j.b.Final))
 		j.s.status(j.b.End, j.b.End)

@@ -61,6 +61,7 @@ func (c *Conn) identifySystem() error {
 	if c.s.cfg.Major >= 16 {
 		timeline = pgtype.Int8OID
 	}
+
 	c.s.mu.Lock()
 	tli := c.s.timeline
 	flush := c.s.wal.flush
@@ -89,6 +90,7 @@ func (c *Conn) createSlotCommand(words []string) error {
 	if len(words) < 4 || !strings.EqualFold(words[2], "LOGICAL") {
 		return syntaxError(words)
 	}
+
 	for i := 4; i < len(words); i++ {
 		switch w := strings.ToUpper(words[i]); {
 		case w == "USE_SNAPSHOT", w == "USE":
@@ -101,10 +103,12 @@ func (c *Conn) createSlotCommand(words []string) error {
 			o.failover = i+1 >= len(words) || !strings.EqualFold(words[i+1], "false")
 		}
 	}
+
 	name := words[1]
 	if !slotName.MatchString(name) {
 		return &Error{Code: "42602", Message: fmt.Sprintf("replication slot name %q contains invalid character", name)}
 	}
+
 	sl, err := c.createSlot(name, words[3], o)
 	if err != nil {
 		return err
@@ -133,10 +137,12 @@ func (c *Conn) startReplication(words []string) error {
 	if len(words) < 5 || !strings.EqualFold(words[1], "SLOT") || !strings.EqualFold(words[3], "LOGICAL") {
 		return syntaxError(words)
 	}
+
 	at, err := pglogrepl.ParseLSN(words[4])
 	if err != nil {
 		return syntaxError(words)
 	}
+
 	options := make(map[string]string)
 	for i := 5; i+1 < len(words); i++ {
 		if words[i] != "(" && words[i] != "," && words[i] != ")" {
@@ -144,9 +150,11 @@ func (c *Conn) startReplication(words []string) error {
 			i++
 		}
 	}
+
 	if err := c.checkOptions(options); err != nil {
 		return err
 	}
+
 	w, werr := c.acquire(words[2], at)
 	if werr != nil {
 		return werr
@@ -166,6 +174,7 @@ func (c *Conn) checkOptions(options map[string]string) *Error {
 	if options["publication_names"] == "" {
 		return &Error{Code: "22023", Message: "publication_names parameter missing"}
 	}
+
 	for name, v := range options {
 		switch name {
 		case "proto_version", "publication_names", "messages", "streaming":
@@ -185,6 +194,7 @@ func (c *Conn) acquire(name string, at lsn) (*walsender, *Error) {
 	s := c.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	sl, ok := s.slots[name]
 	switch {
 	case !ok:
@@ -196,6 +206,7 @@ func (c *Conn) acquire(name string, at lsn) (*walsender, *Error) {
 	case sl.lost != "":
 		return nil, lostError(s.cfg.Major, name, sl.lost)
 	}
+
 	w := newWalsender(c, sl, max(at, sl.confirmed))
 	sl.active = c
 	sl.used = true

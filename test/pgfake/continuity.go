@@ -33,6 +33,7 @@ func (s *Server) continuity() {
 			return [][]any{{name}}, err
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("slot-owner"), Params: []uint32{text, text, text, text, text},
 		Columns: []Column{{"plugin", text}, {"database", text}, {"local", boolean}, {"confirmed", pgLSN}, {"pid", int4},
@@ -48,6 +49,7 @@ func (s *Server) continuity() {
 				"walrelay", s.cfg.TableOID, true, false, sl.WALStatus == "lost"}}, nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("standbys"), Columns: []Column{{"standbys", text}, {"flush", pgLSN}},
 		Run: func(*Call) ([][]any, error) {
@@ -56,6 +58,7 @@ func (s *Server) continuity() {
 			return [][]any{{s.catalog.Standbys, s.wal.flush.String()}}, nil
 		},
 	})
+
 	s.polledRows()
 	s.notes()
 	s.relisting()
@@ -63,12 +66,14 @@ func (s *Server) continuity() {
 	s.Handle(Statement{Match: Tagged("advance"), Params: []uint32{text, pgLSN}, Run: s.advance})
 	s.Handle(Statement{Match: Tagged("in-table"), Params: []uint32{text, text}, Columns: []Column{{"exists", boolean}}, Run: s.inTable})
 	s.Handle(Statement{Match: Tagged("all-ids"), Columns: []Column{{"id", text}}, Run: s.allIDs})
+
 	s.Handle(Statement{
 		Match:   Tagged("neighbours"),
 		Params:  []uint32{text, text},
 		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}},
 		Run:     s.neighbours,
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("slot-read"), Params: []uint32{text},
 		Columns: []Column{{"shard", int4}, {"snapshot", text}, {"until_lsn", pgLSN}, {"same", boolean}},
@@ -77,6 +82,7 @@ func (s *Server) continuity() {
 			if err != nil {
 				return nil, err
 			}
+
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			for _, shard := range s.slotShardsLocked() {
@@ -142,12 +148,14 @@ func (s *Server) writeSlotRow(c *Call) ([][]any, error) {
 	if err := errors.Join(err, c.Scan(1, &r.shard), c.Scan(3, &r.text), c.scanLSN(4, &r.limit)); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	last := s.slotRowLocked(owner, r.shard)
 	if s.stateLocked && (owner.Whole() || last.end != 0) && slices.Contains(s.lockedShards, r.shard) {
 		return nil, nil
 	}
+
 	// The stored LSN must lie past the WAL of this write itself, so add its size and alignment.
 	r.limit = max(last.limit, r.limit+rowRecord+commitRecord+16)
 	c.Conn.atEnd(func(commit bool) {
@@ -165,6 +173,7 @@ func (s *Server) advance(c *Call) ([][]any, error) {
 	if err := errors.Join(c.Scan(0, &name), c.scanLSN(1, &to)); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.advanceSlotLocked(name, to) {
@@ -190,11 +199,13 @@ func (s *Server) allIDs(c *Call) (rows [][]any, _ error) {
 	if err == nil {
 		err = s.await(c)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, l := range s.deadLettered {
 		rows = append(rows, []any{l.of.id()})
 	}
+
 	for _, r := range s.table.rows {
 		if r.txn.shown && len(rows) < limit {
 			rows = append(rows, []any{r.id()})
@@ -209,6 +220,7 @@ func (s *Server) neighbours(c *Call) (rows [][]any, _ error) {
 	if err := c.Scan(0, &first); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id := first; id < first+500; id++ {

@@ -32,6 +32,7 @@ func cutAtEveryByte(t *testing.T, way memnet.Direction) {
 				}
 				return nil
 			})
+
 			err := r.conversation(txn)
 			if at < 0 {
 				whole = r.net.Links()[0].Passed(way)
@@ -43,6 +44,7 @@ func cutAtEveryByte(t *testing.T, way memnet.Direction) {
 			if err == nil && at < whole-64 { // the last 64 bytes may be a keepalive that is never read
 				r.t.Fatalf("cut at %d of %d: no error", at, whole)
 			}
+
 			r.net.OnDial(nil)
 			synctest.Wait()
 			if err := r.conversation(txn); err != nil {
@@ -63,10 +65,12 @@ func (r *rig) conversation(txn *pgfake.Txn) error {
 	if err != nil {
 		return err
 	}
+
 	r.t.Cleanup(func() { _ = conn.Close(context.Background()) })
 	if err := pglogrepl.StartReplication(context.Background(), conn, "s", 0, startOptions); err != nil {
 		return err
 	}
+
 	s := &stream{t: r.t, conn: conn}
 	for {
 		m, err := s.next(time.Minute)

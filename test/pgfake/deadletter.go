@@ -89,6 +89,7 @@ func deadLettersAt(all []*deadLetter, at lsn) []*deadLetter {
 		if l.made > at {
 			continue
 		}
+
 		l := *l
 		if l.reopened > at {
 			l.reopened = 0
@@ -112,6 +113,7 @@ func (s *Server) letters() {
 		c.Tag = "LISTEN"
 		return nil, nil
 	}})
+
 	s.Handle(Statement{
 		Match: Tagged("letter-table"), Params: []uint32{text},
 		Columns: []Column{{"oid", pgtype.OIDOID}, {"may", boolean}, {"keys", pgtype.JSONOID}},
@@ -124,57 +126,68 @@ func (s *Server) letters() {
 			return [][]any{{uint32(lettersOID), true, nil}}, nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("letter-columns"), Params: []uint32{text, text},
 		Columns: []Column{{"outbox", boolean}, {"attnum", pgtype.Int4OID}, {"attname", text}, {"oid", pgtype.OIDOID}, {"type", text}, {"attisdropped", boolean}},
 		Run:     s.letterColumns,
 	})
+
 	s.Handle(Statement{Match: Tagged("letters"), Columns: []Column{{"exists", boolean}, {"indexed", boolean}}, Run: func(*Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return [][]any{{len(s.deadLettered) > 0, true}}, nil
 	}})
+
 	s.Handle(Statement{Match: Tagged("count-letters"), Columns: []Column{{"count", int8}}, Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return [][]any{{int64(len(s.selectedLocked(c)))}}, nil
 	}})
+
 	s.Handle(Statement{
 		Match:   Tagged("publishable"),
 		Params:  []uint32{int8, int8, pgtype.TextArrayOID},
 		Columns: []Column{{"topics", pgtype.TextArrayOID}, {"rows", int8}},
 		Run:     s.publishable,
 	})
+
 	s.Handle(Statement{Match: Tagged("slot-pid"), Params: []uint32{text}, Columns: []Column{{"active_pid", pgtype.Int4OID}}, Run: func(c *Call) ([][]any, error) {
 		var name string
 		err := c.Scan(0, &name)
 		slot, _ := s.Slot(name)
 		return [][]any{{int32(slot.ActivePID)}}, err
 	}})
+
 	s.Handle(Statement{
 		Match:   Tagged("parked"),
 		Params:  []uint32{int8, int8, pgtype.TextArrayOID},
 		Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"letter_position", text}, {"blocking", boolean}},
 		Run:     s.blockedKeys,
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("unblocking"), Run: s.unblocking,
 		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}, {"held_at", pgtype.TimestamptzOID}},
 	})
+
 	s.letterSurvey()
 	s.letterRoutes()
 	s.letterMessages()
+
 	s.Handle(Statement{Match: Tagged("letters-used"), Params: []uint32{text, text},
 		Columns: []Column{{"used", boolean}, {"readable", boolean}}, Run: func(*Call) ([][]any, error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			return [][]any{{s.catalog.DeadLetterTable && len(s.deadLettered) > 0, true}}, nil
 		}})
+
 	s.Handle(Statement{Match: Tagged("letters-waiting"), Columns: []Column{{"count", int8}}, Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return [][]any{{int64(len(slices.DeleteFunc(s.selectedLocked(c), func(l *deadLetter) bool { return l.request == "discard" })))}}, nil
 	}})
+
 	s.Handle(Statement{
 		Match: Tagged("kept"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"live", boolean}, {"replaceable", text}},
 		Run: func(c *Call) ([][]any, error) {
@@ -189,6 +202,7 @@ func (s *Server) letters() {
 				func(l *deadLetter) bool { return listed[l.of.ID] }), nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("done"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}, {"held_at", pgtype.TimestamptzOID}},
 		Run: func(c *Call) ([][]any, error) {
@@ -200,19 +214,24 @@ func (s *Server) letters() {
 			return rows, nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("hold"), Columns: []Column{{"n", int8}, {"marked", boolean}, {"snapshot", text}, {"available", boolean}}, Run: s.writeDeadLetters,
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("hold-kept"), Columns: []Column{{"n", int8}, {"marked", boolean}, {"snapshot", text}, {"available", boolean}}, Run: s.writeDeadLetters,
 	})
+
 	s.Handle(Statement{Match: Tagged("give-up"), Run: command("DELETE 0")}) // deleting discarded outbox rows is not modelled
 	s.Handle(Statement{Match: Tagged("discard"), Run: func(c *Call) ([][]any, error) {
 		return s.change(c, "UPDATE", func(l *deadLetter) bool { return l.request == "discard" }, nil)
 	}})
+
 	s.Handle(Statement{Match: Tagged("postpone"), Params: []uint32{int8, int8, text}, Run: func(c *Call) ([][]any, error) {
 		return s.change(c, "UPDATE", func(l *deadLetter) bool { return l.request == "retry" }, func(l *deadLetter) { l.reason, l.request = "behind", "" })
 	}})
+
 	s.Handle(Statement{Match: Tagged("finish"), Run: func(c *Call) ([][]any, error) {
 		events, err := c.events(1)
 		if err != nil {
@@ -220,11 +239,13 @@ func (s *Server) letters() {
 		}
 		return s.resolve(c, events)
 	}})
+
 	s.Handle(Statement{Match: Tagged("locked"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}}, Run: s.lockedRows})
 	columns := projecting(Column{"large", boolean}, Column{"letter", int8}, Column{"as_of", text}, Column{"letter_reason", text},
 		Column{"letter_topic", text}, Column{"letter_code", text}, Column{"letter_error", text}, Column{"letter_position", text})
 	s.Handle(Statement{Match: Tagged("uncopied"), Describe: columns, Run: s.uncopied})
 	s.Handle(Statement{Match: Tagged("copied"), Params: []uint32{pgtype.TextArrayOID, pgtype.TextArrayOID}, Run: s.noteCopied})
+
 	s.Handle(Statement{
 		Match:  Tagged("refused"),
 		Params: []uint32{pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID},
@@ -253,6 +274,7 @@ func (s *Server) letterColumns(*Call) ([][]any, error) {
 			rows = append(rows, []any{outbox, int32(i + 1), col.name, col.oid, strconv.Itoa(int(col.oid)), false})
 		}
 	}
+
 	return append(rows, []any{false, int32(len(rows)), "letter", uint32(pgtype.Int8OID), "bigint", false},
 		[]any{false, int32(len(rows) + 1), "letter_reason", uint32(pgtype.TextOID), "text", false},
 		[]any{false, int32(len(rows) + 2), "letter_rest", uint32(pgtype.JSONOID), "json", false}), nil
@@ -275,6 +297,7 @@ func (s *Server) lockedRows(c *Call) ([][]any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var rows [][]any
@@ -303,6 +326,7 @@ func (s *Server) lettersAmong(selected, match func(*deadLetter) bool) [][]any {
 			latest[l.of] = l
 		}
 	}
+
 	var rows [][]any
 	for _, l := range latest {
 		if match(l) {
@@ -337,12 +361,14 @@ func (s *Server) change(c *Call, verb string, match func(*deadLetter) bool, to f
 			all = append(all, l)
 		}
 	}
+
 	c.Tag = verb + " " + strconv.Itoa(len(all))
 	if len(all) > 0 {
 		c.Conn.atEnd(func(commit bool) {
 			if !commit {
 				return
 			}
+
 			end := s.writeOtherLocked(true)
 			for _, l := range all {
 				if to == nil {
@@ -364,12 +390,14 @@ func (s *Server) refuseAgain(c *Call) ([][]any, error) {
 			return nil, err
 		}
 	}
+
 	index := map[outbox.EventID]int{}
 	for i, text := range slices.Backward(events) { // the first entry of an event counts
 		if id, ok := outbox.ParseEventID(text); ok {
 			index[id] = i
 		}
 	}
+
 	listed := func(l *deadLetter) bool { _, ok := index[l.of.EventID]; return ok }
 	return s.change(c, "UPDATE", listed, func(l *deadLetter) {
 		i := index[l.of.EventID]

@@ -27,6 +27,7 @@ func (s *Server) awaitedTopics() {
 		}
 		return rows, nil
 	}})
+
 	s.Handle(Statement{Match: Tagged("retry-topics"), Params: []uint32{int8, int8, pgtype.TextArrayOID}, Run: func(c *Call) ([][]any, error) {
 		var topics []string
 		if err := c.Scan(2, &topics); err != nil {
@@ -35,6 +36,7 @@ func (s *Server) awaitedTopics() {
 		match := func(l *deadLetter) bool { return l.awaitsTopic() && slices.Contains(topics, l.topic) }
 		return s.change(c, "UPDATE", match, func(l *deadLetter) { l.request = "retry" })
 	}})
+
 	s.Handle(Statement{Match: Tagged("notify-request"), Params: []uint32{pgtype.TextOID, pgtype.TextOID}, Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -64,6 +64,7 @@ func (s *Server) blockedKeys(c *Call) ([][]any, error) {
 	if err := c.Scan(2, &diverted); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var rows [][]any
@@ -80,6 +81,7 @@ func (s *Server) unblocking(c *Call) ([][]any, error) {
 	blocksKeys := containsSQL(c.SQL, "letter_key IS NULL")
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	var rows [][]any
 	for _, l := range s.selectedLocked(c) {
 		if l.reason == "poison" && (l.keyless || !blocksKeys) {
@@ -116,13 +118,16 @@ func (s *Server) publishable(c *Call) ([][]any, error) {
 	if err := c.Scan(2, &paused); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	free := map[*row]bool{}
 	topics := []string{}
+
 	for r := range s.unblockedLocked(c, paused) {
 		free[r] = true
 	}
+
 	for _, l := range s.selectedLocked(c) {
 		if free[l.of] && l.topic != "" && !slices.Contains(topics, l.topic) {
 			topics = append(topics, l.topic)

@@ -9,6 +9,7 @@ func (s *Server) letterMessages() {
 		Match: Tagged("values-to-try"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"unset", pgtype.BoolOID}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{false}}, nil },
 	})
+
 	s.Handle(Statement{Match: Tagged("try-values"), Run: command("DO")})
 	s.Handle(Statement{
 		Match: Tagged("values-tried"), Columns: []Column{{"digests", pgtype.TextOID}},

@@ -14,12 +14,14 @@ func (s *Server) letterRoutes() {
 		Match: Tagged("letter-horizon"), Columns: []Column{{"started", text}, {"xmin", int8}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{"", int64(0)}}, nil },
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("letter-routes"), Params: []uint32{s.cfg.Keys.array(), int8, int8, pgtype.UUIDArrayOID, pgtype.Int8ArrayOID}, Run: s.readRoutes,
 		Describe: projecting(Column{"letter", text}, Column{"topic", text}, Column{"key", text}, Column{"unknown", text},
 			Column{"large", pgtype.BoolOID}, Column{"pid", pgtype.Int4OID}, Column{"mark", text}, Column{"filled", pgtype.BoolOID},
 			Column{"number", pgtype.Int8OID}),
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("route"), Params: []uint32{pgtype.Int8ArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.BoolArrayOID}, Run: s.updateRoutes,
 	})
@@ -38,10 +40,12 @@ func (s *Server) readRoutes(c *Call) ([][]any, error) {
 	if err := c.Conn.types.Scan(pgtype.Int8ArrayOID, c.formats[4], c.args[4], &after); err != nil {
 		return nil, err
 	}
+
 	large, err := strconv.Atoi(largeLimit.FindStringSubmatch(c.SQL)[1])
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var rows [][]any
@@ -70,6 +74,7 @@ func (s *Server) updateRoutes(c *Call) ([][]any, error) {
 			return nil, err
 		}
 	}
+
 	index := map[*deadLetter]int{}
 	s.mu.Lock()
 	for i, n := range numbers {

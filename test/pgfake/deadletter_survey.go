@@ -11,10 +11,12 @@ func (s *Server) letterSurvey() {
 		defer s.mu.Unlock()
 		return [][]any{{int64(1), int64(len(s.deadLettered))}}, nil
 	}})
+
 	s.Handle(Statement{ // no position is foreign
 		Match: Tagged("letter-wal-end"), Columns: []Column{{"end", int8}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{nil}}, nil },
 	})
+
 	s.Handle(Statement{Match: Tagged("survey"), Columns: []Column{{"counts", pgtype.Int8ArrayOID}}, Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()

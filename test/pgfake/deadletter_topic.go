@@ -44,6 +44,7 @@ func (s *Server) noteCopied(c *Call) ([][]any, error) {
 			return nil, err
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c.Tag = "UPDATE " + strconv.Itoa(len(numbers))
@@ -51,6 +52,7 @@ func (s *Server) noteCopied(c *Call) ([][]any, error) {
 		if !commit {
 			return
 		}
+
 		s.writeOtherLocked(true)
 		for i, number := range numbers {
 			n, _ := strconv.Atoi(number)

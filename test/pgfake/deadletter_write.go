@@ -19,6 +19,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 			return nil, err
 		}
 	}
+
 	s.mu.Lock()
 	streamed := map[outbox.EventID]*row{}
 	if slices.ContainsFunc(records, func(r string) bool { return r != "" }) {
@@ -28,6 +29,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 		s.mu.Unlock()
 		return nil, err
 	}
+
 	ready := len(ids)
 	keep := Tagged("hold-kept")(c.SQL)
 	var made []*deadLetter
@@ -41,6 +43,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 			ready = i
 			break
 		}
+
 		again := r.everDeadLettered && slices.ContainsFunc(s.deadLettered, func(l *deadLetter) bool { return (l.gone == 0 || keep) && l.of == r })
 		pending := r.marked.IsZero() || records[i] != "" // the WAL has the row as it was inserted
 		if !again && (pending || keep || positions[i] != "" && containsSQL(c.SQL, "or w.position <> ''")) {
@@ -51,11 +54,13 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 			if done := s.unchangedLetterLocked(r); done != nil && !keep && positions[i] == "" && containsSQL(c.SQL, "reopened as") {
 				reopened[l] = done
 			}
+
 			made = append(made, l)
 			r.deadLettered = true
 			r.everDeadLettered = true
 		}
 	}
+
 	c.Conn.atEnd(func(commit bool) {
 		if !commit {
 			s.forgetLettersLocked(made)
@@ -66,20 +71,24 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	after := Mark
 	if keep {
 		after = Keep
 	} else if containsSQL(c.SQL, "delete from") {
 		after = Delete
 	}
+
 	required, err := c.requiredRows(9, len(ids))
 	if err != nil {
 		return nil, err
 	}
+
 	out, err := c.settle(ids[:ready], events[:ready], after, required)
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := ready; i < len(ids); i++ {
@@ -93,10 +102,12 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 			out.Locked = append(out.Locked, i)
 		}
 	}
+
 	c.Conn.atEnd(func(commit bool) {
 		if !commit {
 			return
 		}
+
 		var end lsn // the dead letters commit at the same LSN as the update of their outbox rows
 		for _, l := range made {
 			end = max(end, l.of.settled)
@@ -104,6 +115,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 		if end == 0 && len(made) > 0 {
 			end = s.writeOtherLocked(true)
 		}
+
 		for _, l := range made {
 			l.made = end
 			if done := reopened[l]; done != nil {

@@ -39,6 +39,7 @@ func TestBufferedRowsOfClosedConnectionAreDiscarded(t *testing.T) {
 		l := startSource(t, checkpoint.Mark, 17, func(l *sourceRig, o *replication.Options) {
 			g.kafka, o.Shared.Publisher = l.kafka, g
 		})
+
 		l.srv.Commit(row("a"), row("b"), row("c"))
 		time.Sleep(50 * time.Millisecond)
 		l.srv.Terminate((*pgfake.Conn).Replication)
@@ -49,6 +50,7 @@ func TestBufferedRowsOfClosedConnectionAreDiscarded(t *testing.T) {
 		if n := g.accepted.Load(); n != 0 {
 			t.Errorf("%d events were produced without the advisory lock", n)
 		}
+
 		time.Sleep(5 * time.Second)
 		if n := g.accepted.Load(); n != 3 {
 			t.Errorf("%d events were produced in total, want 3", n)

@@ -22,10 +22,12 @@ func SettleForTest(after After) Statement {
 			if err := c.Scan(1, &uuids); err != nil {
 				return nil, err
 			}
+
 			events := make([]outbox.EventID, len(uuids))
 			for i, u := range uuids {
 				events[i] = u
 			}
+
 			out, err := c.Settle(ids, events, after)
 			if err != nil {
 				return nil, err

@@ -76,6 +76,7 @@ func (c *Conn) bind(msg *pgproto3.Bind) error {
 	if len(msg.Parameters) != len(p.params) {
 		return &Error{Code: "08P01", Message: fmt.Sprintf("bind message supplies %d parameters, but the statement requires %d", len(msg.Parameters), len(p.params))}
 	}
+
 	call := &Call{Conn: c, SQL: p.sql, oids: p.params}
 	for i, arg := range msg.Parameters {
 		if arg != nil { // copy, since the reader reuses its buffer
@@ -84,6 +85,7 @@ func (c *Conn) bind(msg *pgproto3.Bind) error {
 		call.args = append(call.args, arg)
 		call.formats = append(call.formats, format(msg.ParameterFormatCodes, i))
 	}
+
 	c.portals[msg.DestinationPortal] = &portal{plan: p, call: call, formats: append([]int16(nil), msg.ResultFormatCodes...)}
 	c.send(&pgproto3.BindComplete{})
 	return nil
@@ -120,6 +122,7 @@ func (c *Conn) execute(msg *pgproto3.Execute) error {
 	if !ok {
 		return &Error{Code: "34000", Message: fmt.Sprintf("portal %q does not exist", msg.Portal)}
 	}
+
 	rows, tag, err := c.run(po.plan, po.call)
 	if err != nil {
 		return err

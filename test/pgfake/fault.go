@@ -48,19 +48,23 @@ func (s *Server) Crash() {
 	defer s.mu.Unlock()
 	s.wal.crash()
 	s.forkedLocked(s.wal.flush)
+
 	for _, tx := range s.running {
 		if tx.done { // committed, so visible after recovery
 			tx.showLocked()
 		}
 	}
+
 	s.boots++
 	s.history.Restarts = append(s.history.Restarts, Activity{At: time.Now()})
 	clear(s.running)
 	s.lastXID = s.nextXID - 1
 	clear(s.locks)
+
 	for _, sl := range s.slots {
 		sl.forget()
 	}
+
 	s.resequenceLocked()
 	s.table.locked = false
 	s.stateLocked = false
@@ -185,17 +189,20 @@ func (s *Server) Backup() *Backup {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.wal.flushTo(s.wal.insert)
+
 	img := &Backup{
 		wal:   wal{insert: s.wal.insert, flush: s.wal.flush, entries: append([]entry(nil), s.wal.entries...)},
 		table: s.table, slots: make(map[string]slot), states: slices.Clone(s.states), slotRows: slices.Clone(s.slotRows),
 		progress: slices.Clone(s.progresses), deadLettered: deadLettersAt(s.deadLettered, s.wal.insert),
 		timeline: s.timeline, nextXID: s.nextXID, lastXID: s.nextXID - 1,
 	}
+
 	img.table.rows = maps.Clone(s.table.rows)
 	img.table.waiting = nil
 	for _, r := range s.table.rows {
 		img.rows = append(img.rows, rowImage{r, *r})
 	}
+
 	for name, sl := range s.slots {
 		if sl.owner == nil {
 			img.slots[name] = *sl
@@ -210,15 +217,18 @@ func (s *Server) Restore(img *Backup) {
 	s.Crash()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.wal = wal{insert: img.wal.insert, flush: img.wal.flush, entries: append([]entry(nil), img.wal.entries...)}
 	next := s.table.nextID
 	s.table = img.table
 	if s.cfg.Keys == UUID {
 		s.table.nextID = next
 	}
+
 	s.table.rows = maps.Clone(img.table.rows)
 	s.table.waiting = nil
 	s.table.locked = false
+
 	for _, im := range img.rows {
 		txn := im.r.txn
 		reads := im.r.reads
@@ -229,11 +239,13 @@ func (s *Server) Restore(img *Backup) {
 		im.r.returned = returned
 		txn.shown = true
 	}
+
 	s.slots = make(map[string]*slot, len(img.slots))
 	for name, sl := range img.slots {
 		sl.forget()
 		s.slots[name] = &sl
 	}
+
 	s.slotRows = slices.Clone(img.slotRows)
 	s.timeline = img.timeline
 	s.states = slices.Clone(img.states)
@@ -250,25 +262,30 @@ func (s *Server) Promote(at lsn) {
 	s.Crash()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	n := s.wal.at(at)
 	if n == len(s.wal.entries) {
 		at = s.wal.flush
 	} else {
 		at = s.wal.entries[n].start
 	}
+
 	for i := len(s.wal.entries) - 1; i >= n; i-- {
 		if e := s.wal.entries[i]; e.kind == entryCommit {
 			s.loseLocked(e.txn)
 			s.unsettleLocked(e.end)
 		}
 	}
+
 	s.wal.entries = s.wal.entries[:n:n]
 	s.wal.insert = at
 	s.wal.flush = at
 	s.forkedLocked(at)
+
 	for _, l := range s.deadLettered {
 		l.of.deadLettered = l.made <= at
 	}
+
 	s.deadLettered = deadLettersAt(s.deadLettered, at)
 	for name, sl := range s.slots {
 		if sl.origin > at { // the slot was created after the standby's replay position
@@ -279,6 +296,7 @@ func (s *Server) Promote(at lsn) {
 		sl.restart = min(sl.restart, at)
 		sl.save()
 	}
+
 	s.timeline++
 	s.resequenceLocked()
 	s.generation++
@@ -305,6 +323,7 @@ func (s *Server) unsettleLocked(end lsn) {
 			if r.settled != end {
 				continue
 			}
+
 			r.settled = 0
 			r.marked = r.PublishedAt
 			if r.gone == deletedByRelay {

@@ -37,6 +37,7 @@ func TestSlotInUseAndSlotLost(t *testing.T) {
 			if c, msg := r.start(); c != "55006" || !strings.Contains(msg, `"s" is active for PID`) {
 				r.t.Errorf("%s %s", c, msg)
 			}
+
 			// Invalidation looks like pg_terminate_backend, and a quick reconnect finds the slot
 			// still active.
 			s.until("keepalive")
@@ -44,10 +45,12 @@ func TestSlotInUseAndSlotLost(t *testing.T) {
 			if _, err := s.end(); code(err) != "57P01" {
 				r.t.Errorf("streaming: %v", err)
 			}
+
 			synctest.Wait()
 			if c, _ := r.start(); c != "55006" {
 				r.t.Errorf("at once: %s", c)
 			}
+
 			time.Sleep(20 * time.Millisecond)
 			if c, msg := r.start(); c != "55000" || msg != text {
 				r.t.Errorf("%s %q", c, msg)
@@ -69,17 +72,20 @@ func TestCrashLosesAsynchronousCommits(t *testing.T) {
 		if st, ok := r.srv.Row(1); !ok || !st.Visible {
 			r.t.Error("an asynchronous commit is not visible")
 		}
+
 		s := r.stream()
 		for range 3 {
 			if m, _ := s.next(time.Second); strings.HasPrefix(m, "begin") {
 				r.t.Errorf("sent before it was flushed: %s", m)
 			}
 		}
+
 		r.srv.Crash()
 		r.srv.Start()
 		if open.Insert(row("x")); open.Commit() != nil {
 			r.t.Error("a transaction has survived a crash")
 		}
+
 		again := r.srv.Commit(row("b"))
 		if got := again.Rows()[0]; got.ID != 1 || got.EventID == lost.Rows()[0].EventID || again.Final != lost.Final {
 			r.t.Errorf("row %d event %s at %s", got.ID, got.EventID, again.Final)
@@ -101,11 +107,13 @@ func TestCrashLosesAsynchronousMarks(t *testing.T) {
 			if r.srv.Unmarked() != 0 {
 				r.t.Error("not settled")
 			}
+
 			r.srv.Crash()
 			r.srv.Start()
 			if r.srv.Unmarked() != 1 {
 				r.t.Error("the mark has survived")
 			}
+
 			r.settle(r.sql("synchronous_commit=local"), after, txn)
 			r.srv.Crash()
 			r.srv.Start()
@@ -129,16 +137,19 @@ func TestRestoredBackup(t *testing.T) {
 		if _, ok := r.srv.Row(2); ok {
 			r.t.Error("row 2 is in the image")
 		}
+
 		tx := r.srv.Begin()
 		tx.Insert(row("c"), row("d"))
 		is := tx.Commit()
 		if is.XID != was.XID || is.Rows()[0].ID != was.Rows()[0].ID || is.Rows()[0].EventID == was.Rows()[0].EventID {
 			r.t.Errorf("xid %d row %d, was %d %d", is.XID, is.Rows()[0].ID, was.XID, was.Rows()[0].ID)
 		}
+
 		id, err := pglogrepl.IdentifySystem(context.Background(), r.replication())
 		if err != nil || id.Timeline != 1 {
 			r.t.Errorf("%+v, %v", id, err)
 		}
+
 		s := r.stream()
 		s.until(fmt.Sprintf("commit %s", is.Final))
 		r.resolve(is)
@@ -160,6 +171,7 @@ func TestPromotion(t *testing.T) {
 		if err != nil || id.Timeline != 2 {
 			r.t.Errorf("%+v, %v", id, err)
 		}
+
 		c := r.srv.Commit(row("c"))
 		got := r.stream().until(fmt.Sprintf("commit %s", c.Final))
 		if n := len(got); n != 8 || !strings.Contains(got[n-2], "|c|") {
@@ -177,6 +189,7 @@ func TestStartAboveTheWAL(t *testing.T) {
 		if err := pglogrepl.StartReplication(context.Background(), conn, "s", end+1000, startOptions); err != nil {
 			r.t.Fatal(err)
 		}
+
 		r.srv.Commit(row("lost"))
 		r.srv.Noise(1000)
 		txn := r.srv.Commit(row("b"))
@@ -193,6 +206,7 @@ func TestStreamError(t *testing.T) {
 		s := r.stream()
 		s.until("keepalive")
 		r.srv.Commit(row("a"))
+
 		for {
 			_, err := s.next(time.Minute)
 			if err != nil {
@@ -202,6 +216,7 @@ func TestStreamError(t *testing.T) {
 				break
 			}
 		}
+
 		synctest.Wait()
 		if c, _ := r.start(); c != "" {
 			r.t.Errorf("the slot is not free: %s", c)
@@ -234,11 +249,13 @@ func TestSlotMovedAndHeldByOthers(t *testing.T) {
 		if c, _ := r.start(); c != "55006" {
 			r.t.Errorf("held: %s", c)
 		}
+
 		time.Sleep(3 * time.Second)
 		s := r.stream()
 		if got := s.until("commit"); got[1] != fmt.Sprintf("begin %s xid=%d", b.Final, uint32(b.XID)) {
 			r.t.Errorf("%q", got)
 		}
+
 		s.status(b.End, a.End)
 		_ = s.conn.Close(context.Background())
 		synctest.Wait()

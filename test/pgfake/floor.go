@@ -30,6 +30,7 @@ func (s *Server) handleFloor() {
 			return [][]any{{sequenceOID, s.table.nextID - 1}}, nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("table-writers"), Params: []uint32{oid, oid},
 		Columns: []Column{{"writers", pgtype.TextArrayOID}, {"prepared", pgtype.BoolOID}}, Run: s.tableWriters,
@@ -62,6 +63,7 @@ func (s *Server) firstPending(c *Call) ([][]any, error) {
 	if err := s.await(c); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	first := int64(math.MaxInt64)
@@ -70,6 +72,7 @@ func (s *Server) firstPending(c *Call) ([][]any, error) {
 	if s.cfg.OldSnapshot {
 		pages = 100_000
 	}
+
 	for r := range s.table.open(true) {
 		if r.ID >= from && owns(r.key()) {
 			first = r.ID

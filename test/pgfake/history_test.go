@@ -17,6 +17,7 @@ func TestHistoryRecordsSkips(t *testing.T) {
 			r.t.Fatal(err)
 		}
 	}
+
 	for name, c := range map[string]struct {
 		do   func(*rig)
 		want string

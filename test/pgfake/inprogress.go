@@ -50,6 +50,7 @@ func (t *Tx) RollbackToSavepoint() {
 	if t.lost() {
 		return
 	}
+
 	e := t.s.wal.append(entryAbort, commitRecord)
 	e.txn = t.txn
 	e.sub = t.sub
@@ -122,12 +123,14 @@ func (w *walsender) bufferLocked(b *buffered, e *entry) {
 		b = &buffered{txn: e.txn, announced: make(map[*subtxn]bool), relations: make(map[uint32]*shape)}
 		w.buffers = append(w.buffers, b)
 	}
+
 	b.read = e.changes
 	b.size = b.size + int(e.end-e.start)
 	mayStream := e.start >= w.start
 	if b.spilled && mayStream {
 		w.queueBlock(b, e, nil)
 	}
+
 	for {
 		total := 0
 		for _, b := range w.buffers {
@@ -136,6 +139,7 @@ func (w *walsender) bufferLocked(b *buffered, e *entry) {
 		if total < w.s.cfg.WorkMem {
 			return
 		}
+
 		largest := slices.MaxFunc(w.buffers, func(a, b *buffered) int { return cmp.Compare(a.size, b.size) })
 		if mayStream {
 			w.queueBlock(largest, e, nil)
@@ -153,10 +157,12 @@ func (w *walsender) queueBlock(b *buffered, e *entry, raw [][]byte) {
 	if b.streamed {
 		first = 0
 	}
+
 	w.queueMessage(e, append(binary.BigEndian.AppendUint32([]byte{'S'}, uint32(top)), first))
 	if w.s.streamError != nil {
 		w.queue = append(w.queue, nil)
 	}
+
 	counts := make(map[*subtxn]int)
 	for _, c := range b.txn.changes[b.sent:b.read] {
 		xid := top
@@ -169,9 +175,11 @@ func (w *walsender) queueBlock(b *buffered, e *entry, raw [][]byte) {
 		}
 		w.queueRow(b, c.row, xid)
 	}
+
 	for _, m := range raw {
 		w.queue = append(w.queue, withXID(message(nil, e.start, func(b []byte) []byte { return append(b, m...) }), top))
 	}
+
 	w.queueMessage(e, []byte{'E'})
 	for sub, n := range counts {
 		b.announced[sub] = b.announced[sub] || !b.spilled || n <= spillBatch
@@ -186,11 +194,13 @@ func (w *walsender) queueRow(b *buffered, r *row, xid uint64) {
 	if r == nil || !w.slot.streams(r) || r.Message && !w.messages {
 		return
 	}
+
 	w.c.recordReadLocked(r, true)
 	if r.Message {
 		w.queue = append(w.queue, withXID(r.appendMessage(nil), b.txn.XID)) // even inside a savepoint
 		return
 	}
+
 	rel := w.s.relationOf(r)
 	if b.relations[rel.oid] != rel.shape {
 		b.relations[rel.oid] = rel.shape
@@ -204,6 +214,7 @@ func (w *walsender) commitLocked(b *buffered, e *entry) {
 	if b.sent < b.read || len(t.raw) > 0 {
 		w.queueBlock(b, e, t.raw)
 	}
+
 	commit := withXID(t.appendCommit(nil), t.XID)
 	commit[kindAt] = 'c'
 	w.queue = append(w.queue, commit)
@@ -248,6 +259,7 @@ func (w *walsender) dequeueLocked() error {
 		}
 		w.c.out = append(w.c.out, w.queue[0]...)
 	}
+
 	w.sent = w.queued.end
 	if w.queued.kind == entryCommit {
 		w.recordSentLocked(w.sent)
@@ -280,6 +292,7 @@ func (s *Server) handleInProgress() {
 			return [][]any{{int64(len(xids))}}, err
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("rollback"), Params: []uint32{pgtype.Int8OID, pgtype.Int8OID}, Columns: []Column{{"case", pgtype.BoolOID}},
 		Run: func(c *Call) ([][]any, error) {
@@ -290,6 +303,7 @@ func (s *Server) handleInProgress() {
 			return [][]any{{slices.ContainsFunc(s.wal.entries, func(e entry) bool { return e.abortsAfter(xid) })}}, err
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("terminate-walsender"), Params: []uint32{pgtype.TextOID, pgtype.Int4OID},
 		Run: func(c *Call) ([][]any, error) {

@@ -82,6 +82,7 @@ func (s *Server) number(id string) int64 {
 		prefix, suffix, _ := strings.Cut(rowText, "%d")
 		id = strings.TrimSuffix(strings.TrimPrefix(id, prefix), suffix)
 	}
+
 	n, err := strconv.ParseInt(id, 10, 64)
 	if err != nil {
 		return -1
@@ -122,6 +123,7 @@ func (c *Call) numbersOf(arg int) ([]int64, error) {
 			return nil, err
 		}
 	}
+
 	ids := make([]int64, len(texts))
 	for i, text := range texts {
 		ids[i] = c.Conn.s.number(text)

@@ -63,14 +63,17 @@ func (s *Server) messageChecks() {
 		Match: Tagged("message-columns"), Params: []uint32{oid, text}, Run: noRows,
 		Columns: []Column{{"name", text}, {"not_null", boolean}, {"generated", boolean}, {"initial", text}, {"computed", boolean}},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("emitters"), Params: []uint32{text, text, text}, Run: noRows,
 		Columns: []Column{{"signature", text}, {"owner", text}, {"prefix", text}, {"slot", text}, {"slot_prefix", text}},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("other-emitter"), Params: []uint32{text, text, text, text}, Columns: []Column{{"name", text}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{""}}, nil },
 	})
+
 	s.Handle(Statement{Match: Tagged("messages-fence"), Params: []uint32{text, oid}, Run: command("INSERT 0 0")})
 	s.Handle(Statement{
 		Match: Tagged("messages-read"), Params: []uint32{text, oid}, Columns: []Column{{"shard", pgtype.Int4OID}, {"snapshot", text}},

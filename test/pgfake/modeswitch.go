@@ -23,11 +23,13 @@ func (s *Server) handleModeSwitch() {
 		Columns: []Column{{"count", int8}, {"min", pgtype.TimestamptzOID}},
 		Run:     s.existing,
 	})
+
 	s.Handle(Statement{
 		Match:   Tagged("running"),
 		Columns: []Column{{"xid", text}},
 		Run:     s.runningInfo,
 	})
+
 	s.Handle(Statement{Match: Tagged("snapshot"), Columns: []Column{{"snapshot", text}}, Run: s.takeSnapshot})
 	s.Handle(Statement{Match: Tagged("open-rows"), Params: []uint32{int8}, Columns: ids, Run: s.openRows})
 	s.Handle(Statement{
@@ -38,6 +40,7 @@ func (s *Server) handleModeSwitch() {
 			return [][]any{{insert.String()}}, nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("drop"), Params: []uint32{text},
 		Columns: []Column{{"pg_drop_replication_slot", text}},
@@ -50,6 +53,7 @@ func (s *Server) handleModeSwitch() {
 			})
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("end"), Params: []uint32{text},
 		Columns: []Column{{"pg_terminate_backend", text}},
@@ -65,12 +69,14 @@ func (s *Server) existing(c *Call) ([][]any, error) {
 	if err := s.await(c); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	open := c.inShard(s.table.lowest(math.MaxInt))
 	if len(open) == 0 {
 		return [][]any{{int64(0), nil}}, nil
 	}
+
 	oldest := open[0].CreatedAt
 	for _, r := range open {
 		if r.CreatedAt.Before(oldest) {
@@ -117,6 +123,7 @@ func (s *Server) openRows(c *Call) ([][]any, error) {
 	if err := s.await(c); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	open := s.table.lowest(math.MaxInt)
@@ -181,12 +188,14 @@ func (s *Server) stillPending(c *Call) ([][]any, error) {
 	if err := s.await(c); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	requested := make(map[int64]bool)
 	for _, id := range ids {
 		requested[id] = true
 	}
+
 	var open []*row
 	for _, r := range s.table.lowest(math.MaxInt) {
 		if requested[r.ID] {

@@ -17,6 +17,7 @@ func (s *Server) notes() {
 		err := c.Scan(1, &r.text)
 		s.mu.Lock()
 		defer s.mu.Unlock()
+
 		c.Conn.atEnd(func(commit bool) {
 			if commit {
 				r.end = s.writeOtherLocked(true)
@@ -25,6 +26,7 @@ func (s *Server) notes() {
 		})
 		return nil, err
 	}})
+
 	s.Handle(Statement{Match: Tagged("last-note"), Params: []uint32{text, text, int4, text}, Columns: []Column{{"lsn", text}}, Run: s.lastNote})
 	s.Handle(Statement{
 		Match: Tagged("same-inserts"), Params: []uint32{text, text, text, pgLSN}, Columns: []Column{{"same", pgtype.BoolOID}},
@@ -40,6 +42,7 @@ func (s *Server) lastNote(c *Call) ([][]any, error) {
 	if err := c.Scan(0, &name); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sl, exists := s.slots[name]
@@ -49,6 +52,7 @@ func (s *Server) lastNote(c *Call) ([][]any, error) {
 	case sl.pid() != 0:
 		return nil, slotActive(name, sl.pid())
 	}
+
 	for _, r := range s.slotRows {
 		if noted, ours := strings.CutPrefix(r.text, name+" "); ours && r.shard == noteRow && r.end > sl.confirmed {
 			last = max(last, noted)

@@ -22,6 +22,7 @@ func (s *Server) ownTables() {
 			if s.catalog.DeadLetterTable {
 				letters = lettersOID
 			}
+
 			persistent := false
 			for _, sl := range s.slots {
 				persistent = persistent || sl.owner == nil
@@ -29,19 +30,23 @@ func (s *Server) ownTables() {
 			return [][]any{{state, letters, persistent, !s.catalog.NoPublication, false}}, nil
 		},
 	})
+
 	s.Handle(Statement{ // no row means no damage
 		Match: Tagged("own-shape"), Params: []uint32{pgtype.TextOID},
 		Columns: []Column{{"columns", pgtype.TextArrayOID}, {"defaults", pgtype.TextArrayOID}, {"times", pgtype.TextArrayOID}, {"keys", pgtype.JSONOID}},
 		Run:     func(*Call) ([][]any, error) { return nil, nil },
 	})
+
 	s.Handle(Statement{Match: Tagged("create-table"), Run: func(*Call) ([][]any, error) {
 		return nil, &Error{Code: "42501", Message: "permission denied for schema public"}
 	}})
+
 	s.handleShards()
 	s.handleFloor()
 	s.handleSettings()
 	s.Handle(Statement{Match: Tagged("foreign-positions"), Run: command("UPDATE 0")})
 	s.Handle(Statement{Match: Tagged("last-beyond"), Columns: []Column{{"letter", int8}}, Run: command("SELECT 0")})
+
 	s.Handle(Statement{
 		Match:   Tagged("letter-sequence"),
 		Columns: []Column{{"name", pgtype.TextOID}, {"last", int8}, {"reached", int8}},

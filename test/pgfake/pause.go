@@ -41,6 +41,7 @@ func (s *Server) handlePauses() {
 		Columns: []Column{{"paused_at", pgtype.TimestamptzOID}, {"paused_topics", pgtype.JSONBOID}, {"pause_asked", pgtype.BoolOID}},
 		Run:     s.readPauses,
 	})
+
 	s.Handle(Statement{Match: Tagged("hear"), Params: []uint32{pgtype.TextOID}, Run: func(c *Call) ([][]any, error) {
 		var shard string
 		if err := c.Scan(0, &shard); err != nil {
@@ -49,6 +50,7 @@ func (s *Server) handlePauses() {
 		if err := s.awaitState(c); err != nil {
 			return nil, err
 		}
+
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.pauses.seen[shard] = true
@@ -63,6 +65,7 @@ func (s *Server) readPauses(c *Call) ([][]any, error) {
 	if err := c.Scan(0, &shard); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	row := []any{nil, nil, s.pauses.seen != nil && !s.pauses.seen[shard]}
@@ -74,6 +77,7 @@ func (s *Server) readPauses(c *Call) ([][]any, error) {
 			topics[topic] = since
 		}
 	}
+
 	encoded, err := json.Marshal(topics)
 	row[1] = string(encoded)
 	return [][]any{row}, err

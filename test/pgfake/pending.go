@@ -16,9 +16,11 @@ func (t *table) open(visible bool) iter.Seq[*row] {
 		}
 		slices.SortFunc(t.waiting, before)
 	}
+
 	for len(t.waiting) > 0 && !t.waits(t.waiting[0]) {
 		t.waiting = t.waiting[1:]
 	}
+
 	return func(yield func(*row) bool) {
 		for _, r := range t.waiting {
 			if t.waits(r) && (r.txn.shown || !visible) && !yield(r) {

@@ -137,12 +137,14 @@ func (r *row) appendText(b []byte, column string) (text []byte, null bool) {
 	if v, ok := r.Text[column]; ok {
 		return append(b, v...), v == nil
 	}
+
 	optional := func(s *string) ([]byte, bool) {
 		if s == nil {
 			return b, true
 		}
 		return append(b, *s...), false
 	}
+
 	switch column {
 	case "id":
 		if r.keys.numbered() {

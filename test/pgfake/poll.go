@@ -29,6 +29,7 @@ func (s *Server) polled() {
 			return [][]any{{rows[0][0], int32(c.Conn.pid)}}, nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match:   Tagged("free"),
 		Columns: []Column{{"case", boolean}},
@@ -36,21 +37,25 @@ func (s *Server) polled() {
 			return advisory(c, func(key int64) bool { return s.tryLock(c.Conn, key) && s.unlock(c.Conn, key) })
 		},
 	})
+
 	s.Handle(Statement{
 		Match:   func(sql string) bool { return bare(sql) == "SELECT pg_backend_pid()" },
 		Columns: pid,
 		Run:     func(c *Call) ([][]any, error) { return [][]any{{int32(c.Conn.pid)}}, nil },
 	})
+
 	s.Handle(Statement{
 		Match:   Tagged("index"),
 		Columns: []Column{{"QUERY PLAN", pgtype.JSONOID}},
 		Run:     func(*Call) ([][]any, error) { return [][]any{{`[{"Plan": {"Node Type": "Index Scan"}}]`}}, nil },
 	})
+
 	s.Handle(Statement{ // there is no NOTIFY trigger
 		Match: Tagged("trigger"), Params: []uint32{pgtype.OIDOID},
 		Columns: []Column{{"exists", boolean}},
 		Run:     func(*Call) ([][]any, error) { return [][]any{{false}}, nil },
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("poll"), Params: []uint32{s.cfg.Keys.array(), int8, int8, pgtype.UUIDArrayOID, s.cfg.Keys.array()},
 		Describe: projecting(Column{"large", boolean}, pid[0], Column{"mark", text}, Column{"filled", boolean}, Column{"number", int8}), Run: s.poll,
@@ -76,6 +81,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 		}
 		args = args[:4]
 	}
+
 	floor := []int64{math.MinInt64}
 	floored := strings.Contains(c.SQL, "relfilenode::bigint = ($5")
 	if floored { // $5 holds the lowest id and the filenode of its sequence
@@ -87,15 +93,18 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 		}
 		args = args[:4]
 	}
+
 	for i, dst := range args {
 		if err := c.Scan(i, dst); err != nil {
 			return nil, err
 		}
 	}
+
 	m := largeLimit.FindStringSubmatch(c.SQL)
 	if m == nil {
 		return nil, &Error{Code: "42601", Message: "pgfake finds no limit of a row in: " + c.SQL}
 	}
+
 	large, err := strconv.Atoi(m[1])
 	if err != nil {
 		return nil, err
@@ -103,12 +112,14 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	if err := s.await(c); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	without := make(map[outbox.EventID]int64, len(ids))
 	for i, id := range ids {
 		without[events[i]] = id
 	}
+
 	slices.Sort(only)
 	var rows [][]any
 	total := int64(0)
@@ -121,6 +132,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	} else {
 		s.history.Polls = append(s.history.Polls, c.Conn.activity())
 	}
+
 	owns := c.shard()
 	columns := projectionOf(c.SQL)
 	for r := range from {
@@ -133,6 +145,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 		if int64(len(rows)) == limit || total >= bytes {
 			break
 		}
+
 		size := columns.size(r)
 		total += int64(size + columns.otherSize(r))
 		rows = append(rows, append(columns.values(c.Conn, r, size > large), size > large, int32(c.Conn.pid), markOf(table), total >= bytes, int64(len(rows)+1)))

@@ -25,11 +25,13 @@ func (s *Server) polledRows() {
 			return [][]any{{s.slotRowLocked(owner, pollerRow).text}}, err
 		},
 	})
+
 	s.Handle(Statement{Match: Tagged("poller-write"), Run: s.writePoller})
 	s.Handle(Statement{
 		Match: Tagged("polled-write"), Params: []uint32{text, pgtype.OIDOID, text, pgLSN},
 		Run: func(c *Call) ([][]any, error) { return nil, s.appendSlotRow(c, polledRow) },
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("polled-read"), Params: []uint32{text, pgLSN}, Columns: []Column{{"snapshot", text}},
 		Run: func(c *Call) (rows [][]any, _ error) {
@@ -37,10 +39,12 @@ func (s *Server) polledRows() {
 			if err != nil {
 				return nil, err
 			}
+
 			var from lsn
 			err = c.scanLSN(1, &from)
 			s.mu.Lock()
 			defer s.mu.Unlock()
+
 			for _, r := range s.slotRows {
 				if r.owner == owner && r.shard == polledRow && r.end > from {
 					rows = append(rows, []any{r.text})
@@ -57,6 +61,7 @@ func (s *Server) appendSlotRow(c *Call, shard int32) error {
 	if err != nil {
 		return err
 	}
+
 	r := slotRow{owner: owner, shard: shard}
 	c.Conn.atEnd(func(commit bool) {
 		if commit {
@@ -77,6 +82,7 @@ func (s *Server) writePoller(c *Call) ([][]any, error) {
 	if err := s.awaitState(c); err != nil {
 		return nil, err
 	}
+
 	c.Tag = "INSERT 0 1"
 	c.Conn.atEnd(func(commit bool) {
 		if !commit {

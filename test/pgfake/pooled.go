@@ -16,11 +16,13 @@ func (s *Server) handlePool() {
 		},
 		Run: s.wakeServer,
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("wake-publications"), Params: []uint32{pgtype.OIDArrayOID, pgtype.TextArrayOID},
 		Columns: []Column{{"oid", pgtype.OIDOID}, {"pubname", text}},
 		Run:     s.wakePublications,
 	})
+
 	s.Handle(Statement{
 		Match:   Tagged("announced"),
 		Columns: []Column{{"snapshot", text}, {"lsn", pgLSN}, {"absent", pgtype.TextArrayOID}},
@@ -60,6 +62,7 @@ func (s *Server) wakePublications(c *Call) ([][]any, error) {
 			return nil, err
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i, oid := range oids {
@@ -79,6 +82,7 @@ func (s *Server) absentRows(c *Call) ([][]any, error) {
 	if err := s.await(c); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	absent := []string{}

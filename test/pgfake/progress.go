@@ -33,6 +33,7 @@ func (s *Server) handleProgress() {
 		Columns: []Column{{"snapshot", text}, {"until_lsn", pgLSN}},
 		Run:     s.progressInfo,
 	})
+
 	s.Handle(Statement{
 		Match:   Tagged("life"),
 		Columns: []Column{{"pg_postmaster_start_time", pgtype.TimestamptzOID}, {"pg_current_wal_insert_lsn", pgLSN}},
@@ -42,6 +43,7 @@ func (s *Server) handleProgress() {
 			return [][]any{{time.Unix(1+int64(s.boots), 0), s.wal.insert.String()}}, nil
 		},
 	})
+
 	s.Handle(Statement{Match: Tagged("last-letter"), Columns: []Column{{"letter_position", text}}, Run: s.lastLetter})
 	s.Handle(Statement{Match: Tagged("lead"), Columns: []Column{{"shard", pgtype.Int4OID}}, Run: s.lead})
 	s.Handle(Statement{Match: Tagged("progress-unlocked"), Run: func(c *Call) ([][]any, error) {
@@ -94,6 +96,7 @@ func (s *Server) lastLetter(c *Call) ([][]any, error) {
 		}
 		since = s.progressOfLocked(owner)
 	}
+
 	owns := c.shard()
 	n := len(s.deadLettered)
 	for n > 0 && !owns(s.deadLettered[n-1].of.key()) {
@@ -122,14 +125,17 @@ func (s *Server) lead(c *Call) ([][]any, error) {
 	if m == nil {
 		return nil, &Error{Code: "42601", Message: "pgfake cannot read this progress: " + c.SQL}
 	}
+
 	until, err := pglogrepl.ParseLSN(m[4])
 	if err != nil {
 		return nil, &Error{Code: "22P02", Message: err.Error()}
 	}
+
 	p := progress{table: m[1], snapshot: m[3], until: until}
 	for _, digit := range m[2] {
 		p.oid = p.oid*10 + uint32(digit-'0')
 	}
+
 	c.Tag = "INSERT 0 1"
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,6 +143,7 @@ func (s *Server) lead(c *Call) ([][]any, error) {
 		c.Tag = "INSERT 0 0"
 		return nil, nil
 	}
+
 	c.Conn.atEnd(func(commit bool) {
 		if commit {
 			s.checker.checkStateWriteLocked(c.Conn, "leading")
@@ -153,16 +160,19 @@ func (s *Server) moveProgress(c *Call) ([][]any, error) {
 			return nil, err
 		}
 	}
+
 	at, err := pglogrepl.ParseLSN(until)
 	if err != nil {
 		return nil, &Error{Code: "22P02", Message: err.Error()}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	last := s.progressOfLocked(shardNamed(table))
 	if last == nil || s.stateLocked || last.table != table || !strings.HasPrefix(last.snapshot, process) {
 		return nil, nil
 	}
+
 	p := progress{table: table, oid: last.oid, snapshot: snapshot, until: at}
 	flush := !strings.Contains(c.SQL, "'synchronous_commit', 'off'")
 	c.Conn.atEnd(func(commit bool) {

@@ -26,6 +26,7 @@ func projectionOf(sql string) projection {
 	if p, ok := projections.Load(sql); ok {
 		return p.(projection)
 	}
+
 	var p projection
 	list, _, _ := strings.Cut(sql, ", l.large,")
 	for _, item := range splitList(list) {

@@ -46,6 +46,7 @@ func (s *Server) relay() {
 	const (
 		text, boolean, oid, int8 = pgtype.TextOID, pgtype.BoolOID, pgtype.OIDOID, pgtype.Int8OID
 	)
+
 	s.Handle(Statement{
 		Match: Tagged("server"),
 		Columns: []Column{{"version", pgtype.Int4OID}, {"database", text}, {"recovery", boolean}, {"wal_level", text}, {"started", text},
@@ -54,15 +55,18 @@ func (s *Server) relay() {
 			{"own_marks", pgtype.TextArrayOID}, {"others", pgtype.TextArrayOID}, {"indexes", pgtype.OIDArrayOID}},
 		Run: s.serverInfo,
 	})
+
 	s.Handle(Statement{ // the fake's application never updates rows
 		Match: Tagged("version"), Params: []uint32{int8}, Columns: []Column{{"id", int8}, {"md5", text}},
 		Run: func(*Call) ([][]any, error) { return nil, nil },
 	})
+
 	s.Handle(Statement{ // the outbox has an index on pending rows
 		Match:   Tagged("access"),
 		Columns: []Column{{"ordered", boolean}, {"indexed", boolean}, {"large", boolean}, {"hot", boolean}, {"sequence", oid}, {"epoch", text}},
 		Run:     func(*Call) ([][]any, error) { return [][]any{{true, true, false, false, s.orderedSequence(), ""}}, nil },
 	})
+
 	// The relay tests whether it can update the outbox. Here it always can.
 	s.Handle(Statement{Match: Tagged("trial"), Run: command("UPDATE 0")})
 	s.Handle(Statement{
@@ -74,42 +78,50 @@ func (s *Server) relay() {
 			return [][]any{{markOf(s.tableOIDLocked()), "", "UTC", int32(0)}}, nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("columns"), Params: []uint32{oid},
 		Columns: []Column{{"attname", text}, {"type", oid}},
 		Run:     s.columnsInfo,
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("types"), Params: []uint32{oid},
 		Columns: []Column{{"attname", text}, {"type", text}, {"attnotnull", boolean}, {"operator_schema", text}, {"operand_type", text}},
 		Run:     s.typesInfo,
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("definitions"), Params: []uint32{oid},
 		Columns: []Column{{"attname", text}, {"type", oid}, {"modifier", pgtype.Int4OID}, {"required", boolean},
 			{"default", text}, {"labels", pgtype.TextArrayOID}},
 		Run: s.definitionsInfo,
 	})
+
 	s.Handle(Statement{Match: Tagged("value"), Columns: []Column{{"value", text}}, Run: valueInfo})
 	nothing := func(*Call) ([][]any, error) { return nil, nil }
 	s.Handle(Statement{ // there are no other outboxes
 		Match: Tagged("outboxes"), Columns: []Column{{"nspname", text}, {"relname", text}, {"letters", boolean}}, Run: nothing,
 	})
+
 	s.Handle(Statement{Match: Tagged("led-by"), Params: []uint32{pgtype.Int4OID, int8, oid}, Columns: []Column{{"table", text}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{""}}, nil }})
 	s.Handle(Statement{Match: Tagged("times"), Params: []uint32{oid, text, text}, Columns: []Column{{"attname", text}}, Run: nothing})
 	s.Handle(Statement{Match: Tagged("names"), Columns: []Column{{"pubname", text}}, Run: nothing})
+
 	s.Handle(Statement{
 		Match:   Tagged("shared-slot"),
 		Params:  []uint32{text, text, text, text, text},
 		Columns: []Column{{"nspname", text}, {"relname", text}},
 		Run:     nothing,
 	})
+
 	// The relay takes an initial snapshot only if the outbox cannot record which rows are published.
 	// The fake's outbox can.
 	s.Handle(Statement{Match: Tagged("snapshot-requested"), Params: []uint32{text, text}, Columns: []Column{{"exists", boolean}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{false}}, nil }})
 	s.Handle(Statement{Match: Tagged("published"), Columns: []Column{{"schemaname", text}, {"tablename", text}}, Run: nothing})
+
 	s.Handle(Statement{
 		Match: Tagged("watch"), Params: []uint32{text, text, text, text, text, pgtype.TextArrayOID},
 		Columns: []Column{{"oid", oid}, {"current", pgLSN}, {"publication", boolean}, {"pubinsert", boolean}, {"pubviaroot", boolean},
@@ -121,11 +133,13 @@ func (s *Server) relay() {
 			{"unlogged", pgtype.TextArrayOID}, {"child", text}, {"awaits_standbys", boolean}},
 		Run: s.watchInfo,
 	})
+
 	s.Handle(Statement{ // the table is not partitioned
 		Match: Tagged("layout"), Params: []uint32{text, text},
 		Columns: []Column{{"oid", oid}, {"now", pgtype.TimestamptzOID}, {"owner", text}, {"superuser", boolean}, {"by_time", boolean}},
 		Run:     func(*Call) ([][]any, error) { return nil, nil },
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("system"), Columns: []Column{{"system_identifier", text}, {"xid", text}},
 		Run: func(c *Call) ([][]any, error) {
@@ -136,24 +150,29 @@ func (s *Server) relay() {
 			return [][]any{{s.cfg.SystemID, own[0][0]}}, nil
 		},
 	})
+
 	s.Handle(Statement{Match: Tagged("unmarked"), Columns: []Column{{"count", int8}}, Run: s.unmarkedInfo})
 	s.Handle(Statement{Match: Tagged("confirmed"), Columns: []Column{{"confirmed_flush_lsn", pgLSN}, {"pg_backend_pid", pgtype.Int4OID}}, Run: s.confirmedInfo})
 	s.Handle(Statement{Match: Tagged("publication"), Run: s.createPublication})
+
 	s.Handle(Statement{
 		Match: Tagged("writers"), Params: []uint32{pgtype.IntervalOID},
 		Columns: []Column{{"xid", text}, {"pid", pgtype.Int4OID}, {"usename", text}, {"datname", text}, {"application_name", text},
 			{"since", pgtype.TimestamptzOID}, {"gid", text}},
 		Run: s.writersInfo,
 	})
+
 	s.Handle(Statement{ // the holder of a row lock is never known
 		Match: Tagged("row-lock"), Columns: []Column{{"xid", text}},
 		Run: func(*Call) ([][]any, error) { return nil, nil },
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("given-up"), Params: []uint32{text, text},
 		Columns: []Column{{"marked", boolean}},
 		Run:     s.isMarked,
 	})
+
 	s.ownTables()
 	s.Handle(Statement{
 		Match:   Tagged("settle"),
@@ -169,6 +188,7 @@ func (s *Server) serverInfo(*Call) ([][]any, error) {
 	if level == "" {
 		level = "logical"
 	}
+
 	minor := map[int]int32{14: 24, 15: 19, 16: 15, 17: 11, 18: 6}[s.cfg.Major]
 	row := []any{
 		int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, fmt.Sprint(1 + s.boots), s.tableOIDLocked(),
@@ -203,23 +223,28 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 	if err := errors.Join(c.Scan(1, &publicationName), c.Scan(4, &name)); err != nil {
 		return nil, err
 	}
+
 	slot, exists := s.Slot(name)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	cat := &s.catalog
 	table := s.tableOIDLocked()
 	publication := !cat.NoPublication
 	if cat.TableGone {
 		table = 0
 	}
+
 	filter := cat.RowFilter
 	if id := shardNamed(name); !id.Whole() {
 		filter = id.OwnsSQL(s.cfg.ShardKey.SQL)
 	}
+
 	missing := cat.MissingColumns
 	if missing == nil {
 		missing = []string{}
 	}
+
 	safe := int64(-1)
 	keep := int64(-1)
 	reason := ""
@@ -230,6 +255,7 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 	if s.cfg.Major >= 17 {
 		reason = slot.InvalidationReason
 	}
+
 	return [][]any{{
 		table, s.wal.insert.String(), publication, publication && !cat.NoInserts, publication, false,
 		publication && s.table.published, filter, missing,
@@ -306,6 +332,7 @@ func (s *Server) isMarked(c *Call) ([][]any, error) {
 	if err := s.await(c); err != nil {
 		return nil, err
 	}
+
 	st, ok := s.Row(id)
 	if !ok || !st.Visible || st.Row.EventID != event {
 		return nil, nil
@@ -324,6 +351,7 @@ func (s *Server) settleUntouched(c *Call) ([][]any, error) {
 	if err := c.Scan(1, &uuids); err != nil {
 		return nil, err
 	}
+
 	events := make([]outbox.EventID, len(uuids))
 	for i, u := range uuids {
 		events[i] = u
@@ -331,10 +359,12 @@ func (s *Server) settleUntouched(c *Call) ([][]any, error) {
 	if targetsDeadLetters(c.SQL) {
 		return s.resolve(c, events)
 	}
+
 	after := Mark
 	if containsSQL(c.SQL, "delete from") {
 		after = Delete
 	}
+
 	required, err := c.requiredRows(2, len(ids))
 	if err != nil {
 		return nil, err
@@ -350,9 +380,11 @@ func (out Settled) rows() [][]any {
 	for _, i := range out.Marked {
 		rows = append(rows, []any{int64(i + 1), true, nil, false})
 	}
+
 	for _, i := range out.Locked {
 		rows = append(rows, []any{int64(i + 1), false, nil, false})
 	}
+
 	for _, i := range out.Available {
 		rows = append(rows, []any{int64(i + 1), false, nil, true})
 	}

@@ -34,6 +34,7 @@ func (s *Server) relisting() {
 			return [][]any{{int64(snapshot.Xmax), time.Now().Unix(), int64(snapshot.Xmin), insert.String()}}, nil
 		},
 	})
+
 	s.Handle(Statement{Match: Tagged("snapshot-check"), Params: []uint32{oid}, Columns: []Column{{"readable", boolean}, {"filtered", boolean}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{true, false}}, nil }})
 	s.Handle(Statement{Match: Tagged("candidates"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"xid", int8}}, Run: s.onList(s.candidates)})
@@ -56,6 +57,7 @@ func (s *Server) onList(f func(*Call, shard.ID) ([][]any, error)) func(*Call) ([
 		if err != nil {
 			return nil, err
 		}
+
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return f(c, owner)
@@ -113,6 +115,7 @@ func (s *Server) writeChunk(c *Call, owner shard.ID, column int32, numbers []int
 	for _, n := range numbers {
 		r.text += strconv.FormatInt(n, 10) + " "
 	}
+
 	c.Conn.atEnd(func(commit bool) {
 		if commit {
 			r.end = s.writeOtherLocked(true)
@@ -145,6 +148,7 @@ func (s *Server) sortList(c *Call, owner shard.ID) ([][]any, error) {
 			r.listed = true
 		}
 	}
+
 	column := int32(listRow)
 	for chunk := range slices.Chunk(numbers, listChunk) {
 		column++
@@ -158,6 +162,7 @@ func (s *Server) nextChunk(_ *Call, owner shard.ID) ([][]any, error) {
 	if len(chunks) == 0 {
 		return nil, nil
 	}
+
 	var ids []string
 	for _, n := range chunks[0].numbers() {
 		r := &Row{ID: n}
@@ -178,6 +183,7 @@ func (s *Server) removeFromList(c *Call, owner shard.ID) ([][]any, error) {
 	for i, dst := range []any{&column, &numbers, &events}[:c.NArgs()-1] {
 		errs = append(errs, c.Scan(i+1, dst))
 	}
+
 	s.writeChunk(c, owner, column, slices.DeleteFunc(s.slotRowLocked(owner, column).numbers(), func(n int64) bool {
 		i := slices.Index(numbers, n)
 		r := s.table.rows[n]

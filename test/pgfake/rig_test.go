@@ -44,6 +44,7 @@ func bubble(t *testing.T, cfg pgfake.Config, test func(*rig)) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var group errgroup.Group
 		group.Go(func() error { return r.srv.Serve(l) })
 		defer func() {
@@ -63,6 +64,7 @@ func (r *rig) config(host string, params ...string) *pgx.ConnConfig {
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	cfg.DialFunc = r.net.From(host)
 	for _, p := range params {
 		k, v, _ := strings.Cut(p, "=")
@@ -120,6 +122,7 @@ func (s *stream) next(within time.Duration) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	switch msg := msg.(type) {
 	case *pgproto3.CopyData:
 		return describe(s.t, msg.Data), nil
@@ -171,10 +174,12 @@ func describe(t *testing.T, b []byte) string {
 	if b[0] == 'k' {
 		return fmt.Sprintf("keepalive %s reply=%d", pglogrepl.LSN(binary.BigEndian.Uint64(b[1:])), b[17])
 	}
+
 	m, err := pglogrepl.Parse(b[25:])
 	if err != nil {
 		t.Fatalf("parse %q: %v", b, err)
 	}
+
 	switch m := m.(type) {
 	case *pglogrepl.BeginMessage:
 		return fmt.Sprintf("begin %s xid=%d", m.FinalLSN, m.Xid)
@@ -207,6 +212,7 @@ func (r *rig) settle(conn *pgx.Conn, after pgfake.After, txn *pgfake.Txn) string
 		ids = append(ids, row.ID)
 		events = append(events, row.EventID.String())
 	}
+
 	var outcome string
 	err := conn.QueryRow(context.Background(), fmt.Sprintf("/* walrelay:test-settle-%d */ SELECT $1::bigint[], $2::uuid[]", after), ids, events).Scan(&outcome)
 	if err != nil {

@@ -47,6 +47,7 @@ func TestDisconnectsFromStoppingServer(t *testing.T) {
 		if err := l.srv.Stop(ctx); err != nil {
 			t.Errorf("guarantee %q is violated: %v", pgfake.Harmless, err)
 		}
+
 		sql.Resume()
 		l.srv.Start()
 		time.Sleep(2 * time.Minute)
@@ -85,14 +86,17 @@ func TestLeaseEndsBeforeAnotherRow(t *testing.T) {
 		l := startSource(t, checkpoint.Mark, 17, func(l *sourceRig, o *replication.Options) {
 			o.Shared.Publisher = &frozen{sourceRig: l, length: 20 * time.Second}
 		})
+
 		l.srv.Checker().Excuse(relayHost)
 		txn := l.srv.Commit(row("a"), row("b"), row("c"))
 		time.Sleep(time.Minute)
 		l.srv.Checker().Expect(relayHost)
+
 		l.end(t)
 		if len(l.ended()) == 0 || !replication.Expired(l.ended()[0]) {
 			t.Errorf("sessions ended: %v", l.ended())
 		}
+
 		for i, r := range txn.Rows()[1:] {
 			if n := l.kafka.seen[r.EventID]; n != 1 {
 				t.Errorf("row %d was produced %d times", i+1, n)
@@ -116,6 +120,7 @@ func TestRepeatedDisconnectsRaiseSenderTimeout(t *testing.T) {
 			l.last(true).link().Reset()
 			time.Sleep(5 * time.Second)
 		}
+
 		l.end(t)
 		if !slices.Contains(timeouts, "30000") || !slices.Contains(timeouts, "60000") {
 			t.Errorf("wal_sender_timeout of the sessions: %v", timeouts)
@@ -138,6 +143,7 @@ func TestTableLeavesThePublication(t *testing.T) {
 		if now, _ := l.srv.Slot("walrelay"); now.ConfirmedFlushLSN != slot.ConfirmedFlushLSN {
 			t.Errorf("guarantee %q is violated: %s was confirmed over a row that was not sent", pgfake.Delivered, now.ConfirmedFlushLSN)
 		}
+
 		l.srv.Publish(true)
 		l.end(t)
 		if len(l.ended()) == 0 {
@@ -164,6 +170,7 @@ func TestSettleDoesNotOutliveItsSession(t *testing.T) {
 		if n := l.srv.Unmarked(); n != 1 {
 			t.Fatalf("%d rows are unmarked, want the locked one", n)
 		}
+
 		old := l.last(true).link()
 		l.srv.Checker().Excuse(relayHost)
 		old.Stall()
@@ -190,6 +197,7 @@ func TestShutdownCancelsSlotCreation(t *testing.T) {
 			writing.Insert(row("a"))
 			l.srv.DropNextCancel()
 		})
+
 		l.stop()
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -223,12 +231,14 @@ func TestTheLockIsKeptUntilKafkaHasAnswered(t *testing.T) {
 			l.kafka.late = 5 * time.Second
 			o.Shared.Publisher = strict{l.kafka, "t.b"}
 		})
+
 		l.srv.Commit(row("a"), row("b"))
 		time.Sleep(4 * time.Second)
 		synctest.Wait()
 		if len(l.ended()) > 0 {
 			t.Errorf("the session ended before Kafka had answered: %v", l.ended()[0])
 		}
+
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if len(l.ended()) == 0 {

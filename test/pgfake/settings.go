@@ -24,6 +24,7 @@ func (s *Server) handleSettings() {
 	s.Handle(Statement{Match: Tagged("settings-write"), Run: s.writeSettings})
 	// A simulated database is never renamed, so the stored names cannot matter.
 	s.Handle(Statement{Match: Tagged("naming-write"), Run: func(c *Call) ([][]any, error) { return nil, s.awaitState(c) }})
+
 	s.Handle(Statement{
 		Match: Tagged("settings-read"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"settings", pgtype.JSONOID}},
 		Run: func(c *Call) ([][]any, error) {
@@ -34,6 +35,7 @@ func (s *Server) handleSettings() {
 			return nil, err
 		},
 	})
+
 	s.Handle(Statement{Match: Tagged("mark-kept"), Params: []uint32{pgtype.TextArrayOID}, Run: s.markKept})
 	s.Handle(Statement{Match: Tagged("extent"), Columns: []Column{{"pages", pgtype.Int8OID}, {"relations", pgtype.Int8OID}}, Run: s.extent})
 	s.Handle(Statement{Match: Tagged("pages"), Columns: []Column{{"id", pgtype.TextOID}}, Run: s.pendingInPages})
@@ -57,6 +59,7 @@ func (s *Server) pendingInPages(c *Call) ([][]any, error) {
 	if m == nil {
 		return nil, &Error{Code: "42601", Message: "pgfake finds no range of pages in: " + c.SQL}
 	}
+
 	first, _ := strconv.ParseInt(m[1], 10, 64)
 	end, _ := strconv.ParseInt(m[2], 10, 64)
 	if err := s.await(c); err != nil {
@@ -83,6 +86,7 @@ func (s *Server) writeSettings(c *Call) ([][]any, error) {
 	if !s.cfg.StoresSettings {
 		return nil, nil
 	}
+
 	m := settingsLiterals.FindStringSubmatch(c.SQL)
 	if m == nil {
 		return nil, &Error{Code: "42601", Message: "pgfake finds no settings in: " + c.SQL}
@@ -90,6 +94,7 @@ func (s *Server) writeSettings(c *Call) ([][]any, error) {
 	if err := s.awaitState(c); err != nil {
 		return nil, err
 	}
+
 	c.Conn.atEnd(func(commit bool) {
 		if commit {
 			s.slotRows = append(s.slotRows, slotRow{end: s.writeOtherLocked(true), owner: shardNamed(m[1]), shard: settingsRow, text: m[2]})
@@ -107,17 +112,21 @@ func (s *Server) markKept(c *Call) ([][]any, error) {
 	if err := s.await(c); err != nil {
 		return nil, err
 	}
+
 	slices.Sort(ids)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	rows := slices.DeleteFunc(c.inShard(s.table.lowest(math.MaxInt)), func(r *row) bool {
 		_, requested := slices.BinarySearch(ids, r.ID)
 		return !requested || r.lockedBy != nil
 	})
+
 	for _, r := range rows {
 		r.lockedBy = c.Conn
 		s.checker.checkSettleLocked(c.Conn, r)
 	}
+
 	c.Conn.atEnd(func(commit bool) {
 		for _, r := range rows {
 			r.lockedBy = nil

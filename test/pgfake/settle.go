@@ -65,6 +65,7 @@ func (c *Call) settle(ids []int64, events []outbox.EventID, after After, require
 	if err := c.Conn.waitLocked(func() bool { return !s.table.locked }); err != nil {
 		return Settled{}, err
 	}
+
 	out := Settled{Snapshot: s.snapshotLocked()}
 	var touched []*row
 	for i, id := range ids {
@@ -92,12 +93,14 @@ func (c *Call) settle(ids []int64, events []outbox.EventID, after After, require
 		out.Touched = nil
 		return out, nil
 	}
+
 	for _, r := range touched {
 		s.checker.checkSettleLocked(c.Conn, r)
 	}
 	if len(touched) == 0 {
 		return out, nil
 	}
+
 	at := time.Now()
 	c.Conn.atEnd(func(commit bool) {
 		for _, r := range touched {
@@ -125,9 +128,11 @@ func (s *Server) settleLocked(rows []*row, after After, at time.Time, flush bool
 		}
 		r.marked = at
 	}
+
 	if flush {
 		return
 	}
+
 	s.wal.undo = append(s.wal.undo, undo{end, func() {
 		s.table.waiting = nil
 		for _, r := range rows {

@@ -33,6 +33,7 @@ func TestShutdownFlood(t *testing.T) {
 		if _, err := pgx.ConnectConfig(context.Background(), r.config("10.0.0.9")); code(err) != "57P03" {
 			r.t.Errorf("a new connection: %v", err)
 		}
+
 		for range 100 {
 			s.until(fmt.Sprintf("keepalive %s reply=1", s.lastWAL(r)))
 			s.status(slot.ConfirmedFlushLSN, slot.ConfirmedFlushLSN)
@@ -40,11 +41,13 @@ func TestShutdownFlood(t *testing.T) {
 		if d := time.Since(began); d > 20*time.Millisecond {
 			r.t.Errorf("100 requests took %v", d)
 		}
+
 		select {
 		case err := <-stopped:
 			r.t.Fatalf("stopped with an unconfirmed client: %v", err)
 		default:
 		}
+
 		_ = s.conn.Close(context.Background())
 		if err := <-stopped; err != nil {
 			r.t.Error(err)
@@ -52,6 +55,7 @@ func TestShutdownFlood(t *testing.T) {
 		if _, err := pgx.ConnectConfig(context.Background(), r.config("10.0.0.9")); !errors.Is(err, syscall.ECONNREFUSED) {
 			r.t.Errorf("down: %v", err)
 		}
+
 		r.srv.Recover()
 		if _, err := pgx.ConnectConfig(context.Background(), r.config("10.0.0.9")); code(err) != "57P03" {
 			r.t.Errorf("recovering: %v", err)
@@ -87,6 +91,7 @@ func TestShutdownOfAConfirmedClient(t *testing.T) {
 			if err := <-stopped; err != nil {
 				r.t.Error(err)
 			}
+
 			// A position confirmed only through keepalives survives a clean restart from PostgreSQL
 			// 17 on.
 			want := before.ConfirmedFlushLSN

@@ -52,6 +52,7 @@ func (s *Server) Slot(name string) (SlotState, bool) {
 	if !ok {
 		return SlotState{}, false
 	}
+
 	st := SlotState{
 		Name: sl.name, Plugin: sl.plugin, Database: sl.database, Failover: sl.failover,
 		ActivePID: sl.pid(), Streaming: sl.active != nil && sl.active.stream != nil, RestartLSN: sl.restart, ConfirmedFlushLSN: sl.confirmed,
@@ -131,10 +132,12 @@ func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 	s := c.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	exists := &Error{Code: "42710", Message: fmt.Sprintf("replication slot %q already exists", name)}
 	if s.slots[name] != nil {
 		return nil, exists
 	}
+
 	before := s.nextXID
 	err := c.waitLocked(func() bool {
 		for xid := range s.running {
@@ -150,6 +153,7 @@ func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 	if s.slots[name] != nil { // PostgreSQL reserves the name before it waits, so one creation never replaces another
 		return nil, exists
 	}
+
 	sl := s.createSlotLocked(name, plugin, o.failover)
 	s.slotCreators[name] = c.process
 	if !s.catalog.StateTable && !o.temporary {
@@ -170,6 +174,7 @@ func (c *Conn) dropSlot(name string, wait bool) error {
 	s := c.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	sl, ok := s.slots[name]
 	if !ok {
 		return noSlot(name)
@@ -183,6 +188,7 @@ func (c *Conn) dropSlot(name string, wait bool) error {
 	if pid := sl.pid(); pid != 0 {
 		return slotActive(name, pid)
 	}
+
 	c.recordSkipLocked(sl)
 	delete(s.slots, name)
 	return nil
@@ -232,6 +238,7 @@ func (s *Server) InvalidateSlot(name, reason string) bool {
 		s.mu.Unlock()
 		return false
 	}
+
 	sl.lost = reason
 	user := sl.active
 	s.mu.Unlock()

@@ -40,6 +40,7 @@ func (k *kafka) Publish(ev *outbox.Event, token uint64, to delivery.Acker) error
 	id := ev.ID
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	k.seen[id]++
 	k.out++
 	time.AfterFunc(k.late+time.Duration(1+rand.IntN(20))*time.Millisecond, func() {
@@ -100,6 +101,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l.group.Go(func() { _ = l.srv.Serve(listener) })
 	dial := l.net.From(relayHost)
 	o := replication.Options{
@@ -107,10 +109,12 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 		Shared: &delivery.Shared{Publisher: l.kafka, RowLimit: 1 << 20, Log: slog.New(slog.DiscardHandler),
 			Isolation: delivery.NewIsolation(delivery.AtLeastOnce{}), Guarantee: delivery.AtLeastOnce{}, Temporary: true, Tables: delivery.NoTables{}},
 	}
+
 	var cfg outbox.Config
 	if err := errors.Join(env.Parse(&o.Config), env.Parse(&cfg)); err != nil {
 		t.Fatal(err)
 	}
+
 	const url = "postgres://relay@" + address + "/app?sslmode=disable"
 	target, err := table.NewOutbox(url, cfg, after, func(ctx context.Context, network, addr string) (net.Conn, error) {
 		return l.keep(dial(ctx, network, addr))
@@ -118,18 +122,21 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	names := slot.NewNames(o.Config.Slot, o.Config.Publication)
 	target.Names = names
 	o.Shared.Outbox = &target
 	if change != nil {
 		change(l, &o)
 	}
+
 	o.Shared.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
 	o.Shared.DeadLetters = delivery.NewDeadLetters(o.Registry, o.Shared.Log, nil, oneTopic{})
 	o.Keeper = handover.New(handover.Options{Shared: o.Shared, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
 	if l.source, err = replication.New(o); err != nil {
 		t.Fatal(err)
 	}
+
 	stopCtx, stop := context.WithCancel(context.Background())
 	l.stop = stop
 	l.group.Go(func() { l.run(stopCtx) })
@@ -152,6 +159,7 @@ func (l *sourceRig) run(stopCtx context.Context) {
 			l.ends = append(l.ends, err)
 			l.mu.Unlock()
 		}
+
 		for busy := true; busy; {
 			time.Sleep(100 * time.Millisecond)
 			l.kafka.mu.Lock()
@@ -177,6 +185,7 @@ func (l *sourceRig) end(t *testing.T) {
 	time.Sleep(10 * time.Second)
 	l.srv.Close()
 	l.group.Wait()
+
 	for _, v := range l.srv.Checker().Violations() {
 		t.Error(v)
 	}
@@ -208,9 +217,11 @@ func realSource(t *testing.T, after checkpoint.AfterPublish, major int) {
 			}
 		}
 	}
+
 	if left := srv.Unmarked(); left > 0 && after != checkpoint.Keep {
 		t.Errorf("%d rows are not settled", left)
 	}
+
 	slot, _ := srv.Slot("walrelay")
 	if insert, _ := srv.LSN(); slot.ConfirmedFlushLSN != insert {
 		t.Errorf("confirmed %s of %s", slot.ConfirmedFlushLSN, insert)
@@ -250,6 +261,7 @@ func work(srv *pgfake.Server, net *memnet.Network) {
 					tx.Show()
 				}
 			}
+
 			if len(net.Links()) > 0 {
 				f()
 			}

@@ -53,9 +53,11 @@ func TestTypesAndModes(t *testing.T) {
 				return [][]any{{a, b, s, d, e, f, g, h, null}}, nil
 			},
 		})
+
 		conn := r.sql()
 		sql := "/* walrelay:echo */ SELECT $1::int, $2::bigint, $3::text, $4::bool, $5::uuid, $6::timestamptz, $7::bigint[], $8::uuid[], $9"
 		id := [16]byte{1, 2, 15: 3}
+
 		in := []any{int32(-1), int64(1 << 40), "", true, id, time.Unix(1e9, 123000).UTC(), []int64{1, -2}, [][16]byte{id, {}}, (*string)(nil)}
 		for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeCacheStatement, pgx.QueryExecModeCacheDescribe, pgx.QueryExecModeDescribeExec} {
 			var a int32
@@ -70,11 +72,13 @@ func TestTypesAndModes(t *testing.T) {
 			if err := conn.QueryRow(context.Background(), sql, append([]any{mode}, in...)...).Scan(&a, &b, &s, &d, &e, &f, &g, &h, &null); err != nil {
 				r.t.Fatalf("%v: %v", mode, err)
 			}
+
 			out := []any{a, b, s, d, e, f.UTC(), g, h, null}
 			if !reflect.DeepEqual(in, out) {
 				r.t.Errorf("%v: sent %v, got %v", mode, in, out)
 			}
 		}
+
 		// A batch is one implicit transaction.
 		batch := &pgx.Batch{}
 		batch.Queue("SELECT 1")
@@ -103,10 +107,12 @@ func TestReplicationCommands(t *testing.T) {
 		if err != nil || id.DBName != "app" || id.Timeline != 1 || id.XLogPos == 0 {
 			r.t.Errorf("%+v, %v", id, err)
 		}
+
 		exec := func(sql string) string {
 			_, err := conn.Exec(ctx, sql).ReadAll()
 			return code(err)
 		}
+
 		for sql, want := range map[string]string{
 			"SHOW wal_sender_timeout": "",
 			`CREATE_REPLICATION_SLOT "x" LOGICAL pgoutput (SNAPSHOT 'nothing', FAILOVER true)`:              "",
@@ -123,12 +129,14 @@ func TestReplicationCommands(t *testing.T) {
 				r.t.Errorf("%s: %q, want %q", sql, got, want)
 			}
 		}
+
 		if slot, ok := r.srv.Slot("x"); !ok || !slot.Failover {
 			r.t.Errorf("slot %+v", slot)
 		}
 		if got := exec(`DROP_REPLICATION_SLOT "x" WAIT`); got != "" {
 			r.t.Error(got)
 		}
+
 		other := r.config("10.0.0.9")
 		other.Database = "nope"
 		if _, err = pgx.ConnectConfig(ctx, other); code(err) != "3D000" {
@@ -154,6 +162,7 @@ func TestCreateSlotWaitsForWriters(t *testing.T) {
 		if _, err := conn.Exec(ctx, "SET statement_timeout = 5000").ReadAll(); err != nil {
 			r.t.Fatal(err)
 		}
+
 		began := time.Now()
 		if err := create(); code(err) != "57014" || time.Since(began) != 5*time.Second {
 			r.t.Errorf("%v after %v", err, time.Since(began))
@@ -179,10 +188,12 @@ func TestAdvisoryLockIsFreedWithItsConnection(t *testing.T) {
 		if !try() {
 			r.t.Fatal("a free lock is not given")
 		}
+
 		var freed bool
 		if err := sql.QueryRow(ctx, "SELECT pg_advisory_unlock($1)", int64(1)<<50).Scan(&freed); err != nil || !freed {
 			r.t.Fatal(freed, err)
 		}
+
 		res, err := repl.Exec(ctx, "/* walrelay:lock */ SELECT pg_try_advisory_lock(1125899906842624)").ReadAll()
 		if err != nil || string(res[0].Rows[0][0]) != "t" {
 			r.t.Fatalf("%v, %v", res, err)
@@ -190,15 +201,18 @@ func TestAdvisoryLockIsFreedWithItsConnection(t *testing.T) {
 		if try() || r.srv.LockHolder(1<<50) == nil {
 			r.t.Error("the lock was granted twice")
 		}
+
 		// A dead host keeps the lock until wal_sender_timeout. Closing the connection releases it.
 		if err := pglogrepl.StartReplication(ctx, repl, "s", 0, startOptions); err != nil {
 			r.t.Fatal(err)
 		}
+
 		for _, l := range r.net.Links() {
 			if l.From == repl.Conn().LocalAddr().String() {
 				l.Stall()
 			}
 		}
+
 		time.Sleep(9 * time.Second)
 		if try() {
 			r.t.Error("the lock of a dead host was given away early")
@@ -217,6 +231,7 @@ func TestIdleSessionTimeoutAndTerminate(t *testing.T) {
 		if _, err := conn.Exec(context.Background(), "SELECT 1"); code(err) != "57P05" {
 			r.t.Errorf("idle: %v", err)
 		}
+
 		conn = r.sql()
 		r.srv.Terminate(func(c *pgfake.Conn) bool { return !c.Replication() })
 		synctest.Wait()

@@ -21,6 +21,7 @@ func (c *Conn) start() error {
 		if err != nil {
 			return err
 		}
+
 		switch msg := msg.(type) {
 		case *pgproto3.SSLRequest, *pgproto3.GSSEncRequest:
 			if _, err := c.nc.Write([]byte{'N'}); err != nil {
@@ -40,6 +41,7 @@ func (c *Conn) completeStartup(params map[string]string) error {
 	for k, v := range params {
 		startup[strings.ToLower(k)] = v
 	}
+
 	for k, v := range parseOptions(startup["options"]) {
 		startup[strings.ToLower(k)] = v
 	}
@@ -52,6 +54,7 @@ func (c *Conn) completeStartup(params map[string]string) error {
 		c.send(err.response())
 		return errors.Join(c.flush(), err)
 	}
+
 	c.send(&pgproto3.AuthenticationOk{})
 	for _, p := range [][2]string{
 		{"server_version", versions[c.s.cfg.Major]},
@@ -73,6 +76,7 @@ func (c *Conn) refusal() *Error {
 	phase := c.s.phase
 	dead := c.dead
 	c.s.mu.Unlock()
+
 	switch {
 	case phase == stopping || dead:
 		return &Error{Severity: "FATAL", Code: "57P03", Message: "the database system is shutting down"}
@@ -81,6 +85,7 @@ func (c *Conn) refusal() *Error {
 	case c.startup["database"] != c.s.cfg.Database:
 		return &Error{Severity: "FATAL", Code: "3D000", Message: fmt.Sprintf("database %q does not exist", c.startup["database"])}
 	}
+
 	for _, name := range []string{"wal_sender_timeout", "lock_timeout", "statement_timeout", "idle_session_timeout"} {
 		if _, err := parseDuration(c.Setting(name)); err != nil {
 			return &Error{Severity: "FATAL", Code: "22023", Message: fmt.Sprintf("invalid value for parameter %q: %q", name, c.Setting(name))}
@@ -99,6 +104,7 @@ func (s *Server) cancel(pid uint32, key []byte) {
 		s.droppedCancels--
 		return
 	}
+
 	for c := range s.conns {
 		if c.pid == pid && string(secret(pid)) == string(key) {
 			c.cancelled = true
@@ -124,6 +130,7 @@ func parseOptions(s string) map[string]string {
 		default:
 			continue
 		}
+
 		if name, value, ok := strings.Cut(f, "="); ok {
 			out[name] = value
 		}
@@ -138,10 +145,12 @@ func parseDuration(s string) (time.Duration, error) {
 	for n > 0 && (s[n-1] < '0' || s[n-1] > '9') {
 		n--
 	}
+
 	v, err := strconv.ParseInt(s[:n], 10, 64)
 	if err != nil || v < 0 {
 		return 0, fmt.Errorf("%q is not a duration", s)
 	}
+
 	units := map[string]time.Duration{"": time.Millisecond, "us": time.Microsecond, "ms": time.Millisecond,
 		"s": time.Second, "min": time.Minute, "h": time.Hour, "d": 24 * time.Hour}
 	unit, ok := units[strings.TrimSpace(s[n:])]

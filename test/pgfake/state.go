@@ -80,6 +80,7 @@ func (s *Server) handleState() {
 			return [][]any{{s.catalog.StateTable, s.catalog.StateTable}}, nil
 		},
 	})
+
 	s.Handle(Statement{
 		Match: Tagged("state"), Params: []uint32{text, pgtype.OIDOID},
 		Columns: []Column{
@@ -104,6 +105,7 @@ func (s *Server) stateInfo(c *Call) ([][]any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	v, exists := s.lastStateLocked(table)
@@ -130,16 +132,19 @@ func (s *Server) noteState(c *Call) ([][]any, error) {
 	if m == nil {
 		return nil, &Error{Code: "42601", Message: "pgfake cannot read this state: " + c.SQL}
 	}
+
 	v := version{table: m[1], State: State{Phase: m[3], Snapshot: m[4], Until: m[5]}}
 	if v.Until == "" {
 		v.Until = "0/0"
 	}
+
 	for _, digit := range m[2] {
 		v.oid = v.oid*10 + uint32(digit-'0')
 	}
 	if err := s.awaitState(c); err != nil {
 		return nil, err
 	}
+
 	c.Tag = "INSERT 0 1"
 	c.Conn.atEnd(func(commit bool) {
 		if commit {

@@ -65,6 +65,7 @@ func (s *Server) lookup(sql string) (Statement, *Error) {
 	if s.statements.matched == nil {
 		s.statements.matched = make(map[string]int)
 	}
+
 	for i := len(list) - 1; i >= 0; i-- {
 		if list[i].Match(sql) {
 			s.statements.matched[sql] = i
@@ -166,6 +167,7 @@ func (s *Server) parse(sql string, given []uint32) (*plan, *Error) {
 	if st.Describe != nil {
 		st.Columns = st.Describe(sql)
 	}
+
 	p := &plan{sql: sql, st: st}
 	outsideBlock, _, _ := strings.Cut(sql, " DO $walrelay$") // a $1 in its body is no parameter of the statement
 	for _, m := range paramCast.FindAllStringSubmatch(outsideBlock, -1) {
@@ -180,6 +182,7 @@ func (s *Server) parse(sql string, given []uint32) (*plan, *Error) {
 			p.params[n-1] = oid
 		}
 	}
+
 	for i := range p.params {
 		switch {
 		case i < len(given) && given[i] != 0:
@@ -224,6 +227,7 @@ func (c *Conn) sendRows(columns []Column, formats []int16, rows [][]any) *Error 
 		if len(row) != len(columns) {
 			return &Error{Code: "XX000", Message: fmt.Sprintf("pgfake: a handler returned %d values for %d columns", len(row), len(columns))}
 		}
+
 		msg := &pgproto3.DataRow{Values: make([][]byte, len(row))}
 		for i, v := range row {
 			if text, ok := v.(printed); ok && format(formats, i) == 0 {

@@ -96,6 +96,7 @@ func (w *walsender) serve() error {
 	if err := c.nc.SetReadDeadline(time.Time{}); err != nil {
 		return err
 	}
+
 	c.send(&pgproto3.CopyBothResponse{OverallFormat: 0})
 	w.s.mu.Lock()
 	w.keepaliveLocked(false) // the first keepalive carries confirmed_flush_lsn
@@ -114,6 +115,7 @@ func (w *walsender) serve() error {
 		}
 		return err
 	})
+
 	received := w.receive()
 	sent := group.Wait()
 	if err := errors.Join(received, sent); err != nil {
@@ -132,6 +134,7 @@ func (w *walsender) leave() {
 	if w.c.stream != w {
 		return
 	}
+
 	w.c.stream = nil
 	w.s.checker.endedLocked(w)
 	if w.copyDone || w.failed {
@@ -148,6 +151,7 @@ func (w *walsender) receive() error {
 			w.gone()
 			return errors.Join(errPeerGone, err)
 		}
+
 		switch msg := msg.(type) {
 		case *pgproto3.CopyData:
 			if len(msg.Data) == 34 && msg.Data[0] == 'r' {
@@ -185,6 +189,7 @@ func (w *walsender) status(b []byte) {
 		s.mu.Unlock()
 		return
 	}
+
 	s.checker.statusLocked(w, write, flush, apply)
 	w.write = write
 	w.flush = max(w.flush, flush)
@@ -194,6 +199,7 @@ func (w *walsender) status(b []byte) {
 	if flush != 0 {
 		w.slot.confirm(flush)
 	}
+
 	s.cond.Broadcast()
 	s.mu.Unlock()
 	if w.timeout > 0 {
@@ -219,6 +225,7 @@ func (w *walsender) send() error {
 		case err != nil:
 			return err
 		}
+
 		if len(w.c.out) > 0 && (wait > 0 || len(w.c.out) >= flushAt) {
 			if err := w.push(); err != nil {
 				return err
@@ -228,6 +235,7 @@ func (w *walsender) send() error {
 		if wait == 0 {
 			continue
 		}
+
 		timer.Reset(wait)
 		select {
 		case <-w.wake:
@@ -244,6 +252,7 @@ func (w *walsender) push() error {
 	if w.timeout > 0 {
 		by = w.lastReply.Add(w.timeout)
 	}
+
 	ended := w.ended
 	w.s.mu.Unlock()
 	if ended {
@@ -252,6 +261,7 @@ func (w *walsender) push() error {
 	if err := w.c.nc.SetWriteDeadline(by); err != nil {
 		return err
 	}
+
 	err := w.c.flush()
 	if isTimeout(err) {
 		return errTimeout

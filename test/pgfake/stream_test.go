@@ -35,14 +35,17 @@ commit %s end=%s`, slot.ConfirmedFlushLSN, txn.Final, uint32(txn.XID), ids[0].Ev
 		if got != want {
 			r.t.Errorf("got\n%s\nwant\n%s", got, want)
 		}
+
 		// With unconfirmed data, a caught-up walsender sends a keepalive.
 		if m := s.until("keepalive"); m[len(m)-1] != fmt.Sprintf("keepalive %s reply=0", txn.End) {
 			r.t.Errorf("%q", m)
 		}
+
 		r.resolve(txn)
 		if got := r.settle(r.sql(), pgfake.Mark, txn); got != "touched=[0 1] marked=[] locked=[] absent=[]" {
 			r.t.Error(got)
 		}
+
 		s.status(txn.End, txn.End)
 		if slot, _ = r.srv.Slot("s"); slot.ConfirmedFlushLSN != txn.End || slot.ActivePID == 0 {
 			r.t.Errorf("slot %+v", slot)
@@ -77,15 +80,18 @@ func TestResumePosition(t *testing.T) {
 		if got := s.until("commit"); got[1] != fmt.Sprintf("begin %s xid=%d", b.Final, uint32(b.XID)) {
 			r.t.Errorf("after a reconnect: %q", got)
 		}
+
 		r.srv.Crash()
 		if _, err := s.end(); !bareEOF(err) {
 			r.t.Errorf("crash: %v", err)
 		}
+
 		r.srv.Start()
 		s = r.stream()
 		if got := s.until("commit"); got[1] != fmt.Sprintf("begin %s xid=%d", a.Final, uint32(a.XID)) {
 			r.t.Errorf("after a crash: %q", got)
 		}
+
 		// Once a running-xacts record is confirmed, the slot is saved and survives a crash.
 		s.until(fmt.Sprintf("commit %s", b.Final))
 		r.resolve(b)
@@ -141,11 +147,13 @@ func TestOrdinalsRelationsAndShapes(t *testing.T) {
 		r.srv.AddColumn("extra", pgtype.TextOID)
 		tx.Insert(row("b"), pgfake.Row{Deleted: true, Text: map[string][]byte{"event_id": []byte("no uuid")}})
 		tx.Commit()
+
 		var kinds []string
 		for _, m := range s.until("commit") {
 			f := strings.Fields(m)
 			kinds = append(kinds, strings.Join(f[:min(len(f), 3)], " "))
 		}
+
 		got := strings.Join(kinds[2:], "; ")
 		for _, want := range []string{"relation public.other 2; insert 7|NULL; relation public.outbox 11; insert ", "relation public.outbox 12", "no uuid|"} {
 			if !strings.Contains(got, want) {
@@ -168,6 +176,7 @@ func TestCommitAtThePreviousEnd(t *testing.T) {
 		if a.End != b.Final {
 			r.t.Fatalf("%s, %s", a.End, b.Final)
 		}
+
 		r.resolve(a)
 		r.settle(r.sql(), pgfake.Mark, a)
 		s := r.stream()
@@ -205,6 +214,7 @@ func TestFlowControl(t *testing.T) {
 		for i := range rows {
 			rows[i] = row("k")
 		}
+
 		txn := r.srv.Commit(rows...)
 		passed := func() int64 {
 			for _, l := range r.net.Links() {
@@ -212,6 +222,7 @@ func TestFlowControl(t *testing.T) {
 			}
 			return 0
 		}
+
 		synctest.Wait()
 		before := passed()
 		for range 20 {
@@ -221,6 +232,7 @@ func TestFlowControl(t *testing.T) {
 		if got := passed(); got != before || got > 200<<10 {
 			r.t.Errorf("%d bytes were sent to a client that does not read, then %d", before, got)
 		}
+
 		inserts := 0
 		for _, m := range s.until(fmt.Sprintf("commit %s", txn.Final)) {
 			if strings.HasPrefix(m, "insert") {

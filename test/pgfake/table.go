@@ -92,6 +92,7 @@ func newTable(cfg Config) table {
 	if cfg.Status {
 		mark = tableColumn{"status", pgtype.TextOID, false}
 	}
+
 	t := table{
 		rows:      make(map[int64]*row),
 		nextID:    1,
@@ -167,6 +168,7 @@ func (s *Server) setLock(id int64, holder any) bool {
 	if _, relay := r.lockedBy.(*Conn); relay {
 		return false
 	}
+
 	r.lockedBy = holder
 	s.cond.Broadcast()
 	return true
@@ -191,6 +193,7 @@ func (s *Server) DeleteRow(id int64) bool {
 	if !ok || !r.txn.shown || r.lockedBy != nil {
 		return false
 	}
+
 	r.gone = removedByApp
 	delete(s.table.rows, id)
 	s.writeOtherLocked(true)
@@ -205,6 +208,7 @@ func (s *Server) MarkRow(id int64, at time.Time) bool {
 	if !ok || !r.txn.shown || r.lockedBy != nil {
 		return false
 	}
+
 	r.marked = at
 	s.table.waiting = nil
 	r.changed = s.writeOtherLocked(true)

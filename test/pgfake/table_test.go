@@ -21,6 +21,7 @@ func TestSettleModel(t *testing.T) {
 		if got := r.settle(conn, pgfake.Mark, txn); got != "touched=[0] marked=[2] locked=[1] absent=[]" {
 			r.t.Error(got)
 		}
+
 		// Before COMMIT the row is locked but not marked, and ROLLBACK releases it.
 		r.srv.UnlockRow(2)
 		tx, err := conn.Begin(ctx)
@@ -45,6 +46,7 @@ func TestSettleModel(t *testing.T) {
 		if _, ok := r.srv.Row(2); ok || r.srv.Unmarked() != 0 {
 			r.t.Error("row 2 is still there")
 		}
+
 		// On a locked table, the statement fails after lock_timeout.
 		r.srv.LockTable()
 		waiting := r.sql("lock_timeout=2s")
@@ -52,6 +54,7 @@ func TestSettleModel(t *testing.T) {
 		if got := r.settle(waiting, pgfake.Mark, txn); !strings.Contains(got, "55P03") || time.Since(began) != 2*time.Second {
 			r.t.Errorf("%s after %v", got, time.Since(began))
 		}
+
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		if _, err := conn.Exec(ctx, "/* walrelay:test-settle-0 */ SELECT $1::bigint[], $2::uuid[]",
@@ -74,11 +77,13 @@ func TestSnapshot(t *testing.T) {
 		if one.XID() != 1<<32-2 || two.XID() != 1<<32-1 || three.XID != 1<<32+3 {
 			r.t.Errorf("xids %d %d %d", one.XID(), two.XID(), three.XID)
 		}
+
 		hidden := two.CommitHidden()
 		s := r.srv.Snapshot()
 		if s.Visible(one.XID()) || s.Visible(hidden.XID) || !s.Visible(three.XID) || s.Xmin != one.XID() || s.Xmax != three.XID+1 {
 			r.t.Errorf("%+v", s)
 		}
+
 		two.Show()
 		one.Abort()
 		if s := r.srv.Snapshot(); !s.Visible(hidden.XID) || s.Xmin != s.Xmax || len(s.Xip) != 0 {

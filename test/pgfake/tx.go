@@ -49,9 +49,11 @@ func (t *Tx) Insert(rows ...Row) {
 	if t.lost() {
 		return
 	}
+
 	t.assignLocked()
 	var span entry
 	t.commands++
+
 	for i := range rows {
 		r := &row{Row: rows[i], txn: t.txn, shape: s.table.shape, streamed: s.table.published, keys: s.cfg.Keys, command: t.commands}
 		if r.Relation == "" {
@@ -60,6 +62,7 @@ func (t *Tx) Insert(rows ...Row) {
 			}
 			s.completeLocked(r, len(t.txn.rows))
 		}
+
 		start, end := s.wal.put(rowRecord + len(r.Payload))
 		r.lsn = start
 		if r.Message {
@@ -69,6 +72,7 @@ func (t *Tx) Insert(rows ...Row) {
 		t.txn.rows = append(t.txn.rows, r)
 		t.txn.changes = append(t.txn.changes, change{r, t.sub})
 	}
+
 	if len(rows) > 0 {
 		t.logLocked(span)
 	}
@@ -87,6 +91,7 @@ func (s *Server) completeLocked(r *row, ordinal int) {
 	if r.ID == 0 {
 		r.ID = s.table.nextID
 	}
+
 	s.table.nextID = max(s.table.nextID, r.ID+1)
 	if r.EventID == [16]byte{} {
 		// Event ids must stay unique even if a crash or restore reuses row ids.
@@ -97,6 +102,7 @@ func (s *Server) completeLocked(r *row, ordinal int) {
 	if r.CreatedAt.IsZero() {
 		r.CreatedAt = time.Now()
 	}
+
 	r.marked = r.PublishedAt
 	r.shardKey = s.cfg.ShardKey.Of(&r.Row)
 	if r.keys == UUID {
@@ -113,6 +119,7 @@ func (t *Tx) Write(bytes int) {
 	if t.lost() {
 		return
 	}
+
 	t.assignLocked()
 	start, end := s.wal.put(bytes)
 	var span entry
@@ -179,6 +186,7 @@ func (t *Tx) commit(flush, show bool) *Txn {
 	if t.done {
 		panic("pgfake: the transaction has ended")
 	}
+
 	t.done = true
 	if t.lost() {
 		return nil
@@ -186,6 +194,7 @@ func (t *Tx) commit(flush, show bool) *Txn {
 	if t.txn.XID == 0 {
 		return t.txn // a read-only transaction leaves no trace
 	}
+
 	t.txn.CommitTime = time.Now()
 	e := s.wal.append(entryCommit, commitRecord)
 	e.txn = t.txn
@@ -200,6 +209,7 @@ func (t *Tx) commit(flush, show bool) *Txn {
 			s.table.put(r)
 		}
 	}
+
 	if show {
 		t.showLocked()
 	}
@@ -240,6 +250,7 @@ func (t *Tx) Abort() {
 	if t.txn.XID == 0 || t.lost() {
 		return
 	}
+
 	delete(t.s.running, t.txn.XID)
 	t.s.lastXID = max(t.s.lastXID, t.txn.XID)
 	t.s.wal.append(entryAbort, commitRecord).txn = t.txn

@@ -87,6 +87,7 @@ func (w *wal) crash() {
 	for i := len(w.undo) - 1; i >= 0; i-- {
 		w.undo[i].back()
 	}
+
 	w.undo = nil
 	n := len(w.entries)
 	for n > 0 && w.entries[n-1].end > w.flush {

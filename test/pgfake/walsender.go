@@ -13,6 +13,7 @@ func (w *walsender) step() (wait time.Duration, err error) {
 	s := w.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	now := time.Now()
 	silent := now.Sub(w.lastReply)
 	switch {
@@ -27,9 +28,11 @@ func (w *walsender) step() (wait time.Duration, err error) {
 		w.keepaliveLocked(true)
 		return 0, nil
 	}
+
 	if wait := w.delayLocked(now); wait > 0 {
 		return wait, nil
 	}
+
 	switch {
 	case w.requested && !s.busyLocked():
 		w.requested = false
@@ -69,6 +72,7 @@ func (w *walsender) decodeLocked(e *entry) error {
 		w.slot.candidate.valid = e.end
 		w.slot.candidate.restart = e.oldest
 	}
+
 	w.queued = *e
 	w.next++
 	if len(w.queue) == 0 {
@@ -92,6 +96,7 @@ func (w *walsender) sendsLocked(t *Txn) bool {
 	if w.s.cfg.Major < 15 || len(t.raw) > 0 {
 		return true
 	}
+
 	for _, r := range t.rows {
 		if w.slot.streams(r) {
 			return true
@@ -111,6 +116,7 @@ func (w *walsender) rowsLocked() {
 		if len(w.c.out) >= flushAt || sent && w.s.busyLocked() {
 			return
 		}
+
 		sent = true
 		w.s.delay.Rows = max(0, w.s.delay.Rows-1)
 		w.c.recordReadLocked(r, true)
@@ -118,6 +124,7 @@ func (w *walsender) rowsLocked() {
 			w.c.out = r.appendMessage(w.c.out)
 			continue
 		}
+
 		rel := w.s.relationOf(r)
 		if w.relations[rel.oid] != rel.shape {
 			w.relations[rel.oid] = rel.shape
@@ -125,6 +132,7 @@ func (w *walsender) rowsLocked() {
 		}
 		w.c.out = r.append(w.c.out, rel)
 	}
+
 	for _, raw := range t.raw {
 		w.c.out = message(w.c.out, t.First, func(b []byte) []byte { return append(b, raw...) })
 	}

@@ -31,11 +31,13 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
+
 	match, err := regexp.Compile(*only)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "record: -only:", err)
 		os.Exit(2)
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, *timeout)
@@ -53,6 +55,7 @@ func run(ctx context.Context, dsn, out string, match *regexp.Regexp, log io.Writ
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer admin.Close(context.WithoutCancel(ctx))
+
 	server, err := inspect(ctx, admin)
 	if err != nil {
 		return err
@@ -60,6 +63,7 @@ func run(ctx context.Context, dsn, out string, match *regexp.Regexp, log io.Writ
 	if err := os.MkdirAll(out, 0o755); err != nil {
 		return fmt.Errorf("make the folder: %w", err)
 	}
+
 	database := fmt.Sprintf("walrelay_record_%d", os.Getpid())
 	if _, err := admin.Exec(ctx, "CREATE DATABASE "+database+" ENCODING 'UTF8' TEMPLATE template0"); err != nil {
 		return fmt.Errorf("create database: %w", err)
@@ -71,6 +75,7 @@ func run(ctx context.Context, dsn, out string, match *regexp.Regexp, log io.Writ
 			err = fmt.Errorf("drop database: %w", dropErr)
 		}
 	}()
+
 	for _, s := range scenarios() {
 		if !match.MatchString(s.name) {
 			continue
@@ -79,6 +84,7 @@ func run(ctx context.Context, dsn, out string, match *regexp.Regexp, log io.Writ
 			fmt.Fprintf(log, "%-20s left out: max_prepared_transactions is 0\n", s.name)
 			continue
 		}
+
 		r := recorder{dsn: dsn, database: database, out: out, log: log}
 		if err := r.record(ctx, s); err != nil {
 			return fmt.Errorf("scenario %s: %w", s.name, err)

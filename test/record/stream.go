@@ -39,6 +39,7 @@ func (r *recorder) record(ctx context.Context, s scenario) (err error) {
 	if err != nil {
 		return fmt.Errorf("parse dsn: %w", err)
 	}
+
 	config.Database = r.database
 	conn, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {
@@ -48,6 +49,7 @@ func (r *recorder) record(ctx context.Context, s scenario) (err error) {
 	if err := execute(ctx, conn, s.setup); err != nil {
 		return err
 	}
+
 	for _, f := range forms() {
 		if _, err := conn.Exec(ctx, "SELECT pg_create_logical_replication_slot($1, 'pgoutput')", r.slot(f)); err != nil {
 			return fmt.Errorf("create slot: %w", err)
@@ -58,15 +60,18 @@ func (r *recorder) record(ctx context.Context, s scenario) (err error) {
 			}
 		}()
 	}
+
 	for _, step := range s.steps {
 		if err := execute(ctx, conn, step); err != nil {
 			return err
 		}
 	}
+
 	end, err := position(ctx, conn)
 	if err != nil {
 		return err
 	}
+
 	for _, f := range forms() {
 		name := s.name + f.suffix + ".bin.gz"
 		n, err := r.write(ctx, f, filepath.Join(r.out, name), end)
@@ -108,6 +113,7 @@ func (r *recorder) drop(ctx context.Context, f form) error {
 		return err
 	}
 	defer conn.Close(ctx)
+
 	err = pglogrepl.DropReplicationSlot(ctx, conn, r.slot(f), pglogrepl.DropReplicationSlotOptions{Wait: true})
 	if err != nil {
 		return fmt.Errorf("drop slot %s: %w", r.slot(f), err)
@@ -121,6 +127,7 @@ func (r *recorder) replicate(ctx context.Context) (*pgconn.PgConn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("parse dsn: %w", err)
 	}
+
 	config.Database = r.database
 	for name, value := range map[string]string{
 		"replication":        "database",
@@ -133,6 +140,7 @@ func (r *recorder) replicate(ctx context.Context) (*pgconn.PgConn, error) {
 	} {
 		config.RuntimeParams[name] = value
 	}
+
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
 		return nil, fmt.Errorf("connect for replication: %w", err)
@@ -147,19 +155,23 @@ func (r *recorder) write(ctx context.Context, f form, path string, end pglogrepl
 		return 0, err
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
 	options := []string{"proto_version '1'", "publication_names '" + publication + "'"}
 	if f.option != "" {
 		options = append(options, f.option)
 	}
+
 	err = pglogrepl.StartReplication(ctx, conn, r.slot(f), 0, pglogrepl.StartReplicationOptions{PluginArgs: options})
 	if err != nil {
 		return 0, fmt.Errorf("start replication: %w", err)
 	}
+
 	file, err := os.Create(path)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
+
 	zip, err := gzip.NewWriterLevel(file, gzip.BestCompression)
 	if err != nil {
 		return 0, err
@@ -175,10 +187,12 @@ func copyStream(ctx context.Context, conn *pgconn.PgConn, w io.Writer, end pglog
 		if err != nil {
 			return n, fmt.Errorf("receive: %w", err)
 		}
+
 		copyData, ok := msg.(*pgproto3.CopyData)
 		if !ok {
 			return n, fmt.Errorf("receive: unexpected %T", msg)
 		}
+
 		record := binary.BigEndian.AppendUint32(nil, uint32(len(copyData.Data)))
 		if _, err := w.Write(append(record, copyData.Data...)); err != nil {
 			return n, err
@@ -186,6 +200,7 @@ func copyStream(ctx context.Context, conn *pgconn.PgConn, w io.Writer, end pglog
 		if copyData.Data[0] != pglogrepl.PrimaryKeepaliveMessageByteID {
 			continue
 		}
+
 		keepalive, err := pglogrepl.ParsePrimaryKeepaliveMessage(copyData.Data[1:])
 		if err != nil {
 			return n, err
@@ -193,6 +208,7 @@ func copyStream(ctx context.Context, conn *pgconn.PgConn, w io.Writer, end pglog
 		if keepalive.ServerWALEnd >= end {
 			return n + 1, nil
 		}
+
 		// Request another keepalive, after a delay that keeps a lagging server from flooding the
 		// recording with them.
 		select {
@@ -200,6 +216,7 @@ func copyStream(ctx context.Context, conn *pgconn.PgConn, w io.Writer, end pglog
 			return n, ctx.Err()
 		case <-time.After(50 * time.Millisecond):
 		}
+
 		// LSN 1 is before the slot's position, so this status update does not advance it.
 		status := pglogrepl.StandbyStatusUpdate{WALWritePosition: 1, ReplyRequested: true}
 		if err := pglogrepl.SendStandbyStatusUpdate(ctx, conn, status); err != nil {

@@ -44,6 +44,7 @@ func TestSettingsInTheStateTableAreListed(t *testing.T) {
 		if field.Anonymous { // its fields follow
 			continue
 		}
+
 		key, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		switch key {
 		case "database": // stored as the default of ROUTER_SERVICE
@@ -53,6 +54,7 @@ func TestSettingsInTheStateTableAreListed(t *testing.T) {
 		case "mark_column":
 			key = "published_at"
 		}
+
 		suffix := "_" + strings.ToUpper(key)
 		if !slices.ContainsFunc(AllStored(), func(s Stored) bool { return strings.HasSuffix(s.Name, suffix) }) {
 			t.Errorf("walrelay_state stores %s, but AllStored has no setting that ends in %s", field.Name, suffix)
@@ -65,6 +67,7 @@ func TestManualListsTheStoredSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, section, _ := strings.Cut(string(page), "\n## Changing a setting\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	for _, s := range AllStored() {

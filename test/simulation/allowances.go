@@ -163,11 +163,13 @@ func (w *world) allowFor(e *expected, applying allowances) bool {
 	if e.allowed&applying != 0 {
 		return true
 	}
+
 	needed := w.plan.needed(applying)
 	if needed == 0 {
 		e.unexpected = applying
 		return false
 	}
+
 	e.allowed |= needed
 	if x := needed.first().exception; x != "" && !slices.Contains(e.excepted, x) {
 		e.excepted = append(e.excepted, x)

@@ -34,6 +34,7 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 	stateless := plain(checkpoint.Mark)
 	stateless.Exact = true
 	stateless.Sweep = s
+
 	takeover := []Step{
 		{At: s, Do: one(1)},
 		{At: 3*s - ms, Do: StallPostgres{Relay: 0, For: 3 * s}},

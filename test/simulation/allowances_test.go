@@ -52,6 +52,7 @@ func TestAllowanceBoundaries(t *testing.T) {
 			if w := stage(t, exceptions, b.outside); !violated(w) {
 				t.Errorf("the neighbour has violations %v, want %q; it has needed %v", w.broken, b.guarantee, w.counts.Allowed)
 			}
+
 			others := slices.DeleteFunc(slices.Clone(exceptions), func(x Exception) bool { return x == a.exception })
 			if a.exception != "" && !violated(stage(t, others, b.within)) {
 				t.Errorf("the allowance applies although the plan does not expect the exception %s", a.exception)

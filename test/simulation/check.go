@@ -40,6 +40,7 @@ func (w *world) checkMemory(p *process, st relay.Status) {
 		maxRows = maxRows + cmp.Or(s.BatchRows, d.BatchRows)
 		maxBytes = int64(cmp.Or(s.BatchBytes, d.BatchBytes))
 	}
+
 	w.mu.Lock()
 	row := w.row + 1024 // the largest payload, plus room for the other columns
 	if st.InFlight+st.Unsettled > maxRows*9/10 || st.InFlightBytes > maxBytes*9/10 {
@@ -120,17 +121,21 @@ func (w *world) check(consumed []*kgo.Record) {
 	committed := w.eventsOf(txns)
 	w.committedEvents = committed
 	byID := make(map[outbox.EventID]*expected, len(committed))
+
 	for _, txn := range txns {
 		delete(w.commits, txn)
 	}
+
 	for txn := range w.commits {
 		for _, e := range w.eventsOf([]*pgfake.Txn{txn}) {
 			e.lost, byID[e.row.EventID] = true, e
 		}
 	}
+
 	for _, e := range committed {
 		byID[e.row.EventID] = e
 	}
+
 	w.ledger.mu.Lock()
 	for id, e := range byID {
 		e.trace = w.ledger.traceLocked(id)
@@ -149,6 +154,7 @@ func (w *world) check(consumed []*kgo.Record) {
 	w.checkPauses(byID)
 	w.checkLossReports(byID)
 	w.checkKafkaLossReport()
+
 	copied, _ := w.pg.Copies()
 	w.checkCopies(copied)
 	w.checkServerViolations(w.pg.Checker().Violations(), byID)
@@ -190,16 +196,19 @@ func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*ex
 			w.violateAt(0, Faithful, "topic %s has event %s, which was never committed as pending, or never read", r.Topic, eventOf(r))
 			continue
 		}
+
 		a := e.trace.attemptOf(r)
 		partition := topicPartition{topic: r.Topic, partition: r.Partition}
 		if a.produced.After(latest[partition]) {
 			latest[partition] = a.produced
 		}
+
 		records = append(records, record{expected: e, attempt: a, to: destinationOf(r), copy: e.records, arrived: latest[partition]})
 		e.records++
 		a.consumed = true
 		w.checkContent(r, e, a)
 	}
+
 	numberMovedCopies(records)
 	byKey := make(map[destination][]record)
 	for _, rec := range records {
@@ -230,6 +239,7 @@ func numberMovedCopies(records []record) {
 			byEvent[r.expected] = append(byEvent[r.expected], r)
 		}
 	}
+
 	for _, copies := range byEvent {
 		if !slices.ContainsFunc(copies, func(r *record) bool { return r.to != copies[0].to }) {
 			continue

@@ -39,6 +39,7 @@ func (s *scene) claim(change func(*publication)) {
 	if p.ended {
 		h.OnBrokerRead(kgo.BrokerMetadata{}, int16(kmsg.EndTxn), 0, 0, 0, nil)
 	}
+
 	h.Acked(id)
 	e.trace.attemptOf(r).consumed = p.committed
 	s.checkClaims(map[outbox.EventID]*expected{id: e})

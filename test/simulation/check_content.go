@@ -27,6 +27,7 @@ func (w *world) checkContent(r *kgo.Record, e *expected, a *attempt) {
 	if !routing.allows(r.Topic) {
 		wrong("is on topic %s, which is not allowed", r.Topic)
 	}
+
 	from, to := a.read, a.produced
 	if routing.settings["ROUTER_TIMESTAMP"] == "created_at" {
 		from, to = row.CreatedAt, row.CreatedAt
@@ -34,6 +35,7 @@ func (w *world) checkContent(r *kgo.Record, e *expected, a *attempt) {
 	if at := r.Timestamp.UnixMilli(); at < from.UnixMilli() || at > to.UnixMilli() {
 		wrong("has timestamp %v, want %v to %v", r.Timestamp.UTC(), from.UTC(), to.UTC())
 	}
+
 	value := r.Value
 	headers := r.Headers[:len(r.Headers)-1] // without attemptHeader
 	if routing.format == structured {
@@ -47,6 +49,7 @@ func (w *world) checkContent(r *kgo.Record, e *expected, a *attempt) {
 	if want := document(row, routing.payload); !bytes.Equal(value, want) {
 		wrong("has a value of %d bytes, %.80q; want %d bytes, %.80q", len(value), value, len(want), want)
 	}
+
 	want := routing.recordHeaders(row, a.streamed)
 	if !slices.EqualFunc(headers, want, func(h kgo.RecordHeader, p property) bool { return h.Key == p.name && p.matches(h.Value) }) {
 		wrong("has headers %s, want %v", headers, want)
@@ -87,6 +90,7 @@ func (r *routing) recordHeaders(row *pgfake.Row, streamed bool) []property {
 	if object := document(row, r.headers); object != nil {
 		writer = []property{{name: writerHeader, text: string(jsonField(object, writerHeader))}}
 	}
+
 	switch r.format {
 	case debezium:
 		return r.appendConfigured([]property{{name: "id", text: id}}, row)
@@ -102,6 +106,7 @@ func (r *routing) recordHeaders(row *pgfake.Row, streamed bool) []property {
 		}
 		return writer
 	}
+
 	all := append(make([]property, 0, 9),
 		property{name: "event_id", text: id},
 		property{name: "event_type", text: r.text(row, r.eventType)},
@@ -149,6 +154,7 @@ func unwrap(event []byte, want []property) ([]byte, error) {
 	if !found || !bytes.HasSuffix(data, []byte("}")) {
 		return nil, fmt.Errorf("%.80q has no data", event)
 	}
+
 	var got map[string]string
 	if err := json.Unmarshal(append(slices.Clip(head), '}'), &got); err != nil {
 		return nil, err

@@ -53,6 +53,7 @@ func (w *world) checkReported(e *expected, deletesSeen time.Time) {
 	if got == reportedIncomplete {
 		return
 	}
+
 	knows := s.After == checkpoint.Keep && !(s.LeavesKeep && e.fate.Removed) || precedes(deletesSeen, e.txn.CommitTime)
 	applying := deletesUnknown.when(got == reportedGap && !knows) | unverifiedRange.when(got != unreported && e.marks.undone) |
 		unreportedPolls.when(w.endedPolling && w.awaitsStream(e)) | unrecordedSlot.when(w.unrecorded(e) && (s.State || w.log.warnedOfGaps()))
@@ -88,6 +89,7 @@ func (w *world) deletesSeen(committed []*expected) map[string]time.Time {
 		if !slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool { return a.process.after != checkpoint.Keep }) {
 			continue
 		}
+
 		i := slices.IndexFunc(w.checkpoints, func(c checkpointSample) bool { return c.walsender == e.commit.walsender && c.lsn >= e.txn.End })
 		if i >= 0 && w.plan.Setup.State {
 			seen[w.slotOf(e.row)] = w.checkpoints[i].at

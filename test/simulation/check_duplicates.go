@@ -48,6 +48,7 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 		if e == nil || e.lost {
 			continue
 		}
+
 		r := readers[a.process]
 		if r == nil {
 			r = &reader{acked: make(map[int]*attempt), resent: make(map[string]bool)}
@@ -64,6 +65,7 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 		if !a.streamed {
 			w.counts.Read++
 		}
+
 		since := w.durableSince(e, a)
 		key := e.destination(a.process.routing).key
 		follows := afterReplayedRow.when(a.streamed && r.resent[key] && !precedes(w.confirmedSince(e), a.read))
@@ -103,6 +105,7 @@ func (w *world) checkReconnect(r *reader, a *attempt, e *expected) {
 			w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d goes back to an event that was acknowledged: %v", a.process.n, e)
 		}
 	}
+
 	r.last = e.at
 	if a.acked {
 		r.acked[e.at] = a
@@ -122,6 +125,7 @@ func (w *world) durableSince(e *expected, a *attempt) time.Time {
 	if !a.streamed {
 		return settled
 	}
+
 	for _, earlier := range e.trace.attempts {
 		if earlier.acked && !earlier.streamed && !earlier.produced.After(settled) {
 			return settled // the stream must skip what was published from a table

@@ -30,6 +30,7 @@ func (w *world) checkNewest(records []record) {
 	if last.copy == 0 {
 		return
 	}
+
 	own := w.missed(last.expected) | w.forgotten(last.expected, 1)
 	for _, r := range records {
 		if r.at <= last.at || r.copy < r.records-1 {

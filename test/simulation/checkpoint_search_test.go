@@ -26,6 +26,7 @@ func (a otherCheckpoints) do(w *world) {
 		panic(err)
 	}
 	defer client.Close()
+
 	value := make([]byte, a.Size)
 	for range a.Records {
 		if err := client.ProduceSync(context.Background(), &kgo.Record{Topic: checkpointTopic, Key: []byte("other"), Value: value}).FirstErr(); err != nil {

@@ -16,6 +16,7 @@ func TestCheckpointRecordStaysSmall(t *testing.T) {
 	for n := range 12 {
 		backlog = append(backlog, Step{At: 2 * time.Second, Do: Write{Seed: uint64(2 + n), Rows: 9_000, Keys: 50}})
 	}
+
 	marking := exactly(streams()[:2])
 	for _, h := range []resumeCase{
 		{name: "a transaction fills the window with small rows", in: marking, steps: steps(warm,

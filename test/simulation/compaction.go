@@ -15,6 +15,7 @@ func (w *world) compactCheckpoints() {
 	if !w.plan.Setup.Exact || !due() {
 		return
 	}
+
 	synctest.Wait() // no transaction may begin now: unlike Kafka, kfake lets an uncommitted record replace a committed one
 	if due() {
 		w.kafka.Compact()

@@ -67,6 +67,7 @@ func TestPauseInterruptsBisection(t *testing.T) {
 			t.Parallel()
 			setup := unattended(c.mode)
 			setup.BatchRows = c.batchRows
+
 			steps := slices.Concat(c.steps, []Step{
 				{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
 				{At: 5 * s, Do: rejectTopic{For: 25 * s}},
@@ -75,6 +76,7 @@ func TestPauseInterruptsBisection(t *testing.T) {
 				{At: 18 * s, Do: Pause{Topic: busyTopic, For: 15 * s}},
 				{At: 26 * s, Do: othersFlow{}},
 			})
+
 			for key := 1; key <= 300; key++ {
 				steps = append(steps, Step{At: 6 * s, Do: Write{Seed: uint64(100 + key), Rows: 1, Keys: 1, Only: key}})
 			}

@@ -48,6 +48,7 @@ func TestOnlyObservedDeletesProtectTheSlot(t *testing.T) {
 			if setup.Shards = c.shards; c.after != "" {
 				setup.After = c.after
 			}
+
 			claim := map[bool]string{false: "every slot exists", true: "a slot is dropped"}[c.dropped]
 			mustPass(t, Plan{Setup: setup, Expect: c.expect, Steps: steps(c.steps, []Step{
 				{At: 20 * s, Do: Outage{Broker: -1, For: 30 * s}},

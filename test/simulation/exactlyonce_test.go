@@ -26,11 +26,13 @@ func TestPlannedExactlyOnce(t *testing.T) {
 	poison := func(at time.Duration, what Poison) Step {
 		return Step{At: at, Do: Write{Seed: uint64(at), Rows: 5, Keys: 2, Poison: what}}
 	}
+
 	among := []Step{few(3990 * time.Millisecond), poison(4*time.Second, Unroutable), few(4050 * time.Millisecond), few(4200 * time.Millisecond)}
 	retried := []Step{
 		{At: 2 * time.Second, Do: Write{Seed: 3, Rows: 5, Keys: 1, Poison: Unroutable}}, {At: 3 * time.Second, Do: Write{Seed: 4, Rows: 5, Keys: 1}},
 		{At: 4 * time.Second, Do: review{}}, few(4050 * time.Millisecond), few(4200 * time.Millisecond),
 	}
+
 	crashes := []Action{Kill{Relay: 0, Down: time.Second}, Terminate{Replication: true}, Terminate{Replication: false}, Outage{Broker: -1, For: 3 * time.Second}}
 	for _, c := range []struct {
 		name  string

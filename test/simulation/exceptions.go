@@ -108,6 +108,7 @@ func (w *world) replayedAfterPolling(e *expected) bool {
 	if w.plan.Setup.Exact {
 		return w.missingUnrecorded(e) || e.fate.Listed && e.deleted()
 	}
+
 	return slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool {
 		first, found := w.firstMissing(a.process.routing)[e.destination(a.process.routing).key]
 		return found && first <= e.at
@@ -127,6 +128,7 @@ func (w *world) firstMissing(r *routing) map[string]int {
 	if known {
 		return first
 	}
+
 	first = make(map[string]int)
 	for _, e := range slices.Backward(w.committedEvents) {
 		if e.deleted() || w.missingUnrecorded(e) {
@@ -152,6 +154,7 @@ func (w *world) unfencedLast(last, newer record) allowances {
 	takeover := sent.process != newer.attempt.process
 	late := !sent.produced.After(newer.attempt.produced) && (!sent.acked || takeover)
 	rejected := slices.ContainsFunc(newer.trace.attempts, func(a *attempt) bool { return a.failedWith(sink.Row) && a.answered.After(newer.attempt.produced) })
+
 	// A leader publishes a dead letter before it streams, so it can follow that with an event that a former leader has published.
 	retriedFirst := !newer.attempt.streamed && newer.fate.DeadLettered &&
 		slices.ContainsFunc(last.trace.attempts, func(a *attempt) bool { return a.acked && a.process != sent.process })
@@ -167,6 +170,7 @@ func (w *world) followsUnfenced(last, newer record) (applying allowances) {
 	if newer.fate.Streamed || !last.attempt.streamed {
 		return 0
 	}
+
 	for _, e := range w.committedEvents[:last.at] {
 		if a := e.trace.lastBy(p); e.records > 1 && a != nil && a.streamed && e.destination(p.routing).key == last.destination(p.routing).key {
 			applying |= w.unfenced(e)

@@ -116,6 +116,7 @@ func TestStopWaitsForLockedRowsUntilASecondSignal(t *testing.T) {
 			mustExit(t, stopAtLockedRows(setup, phase, second), true)
 		}
 	}
+
 	for phase, mode := range map[InPhase]relay.Mode{"polling": relay.Polling, "copying": relay.Auto, "streaming": relay.WAL} {
 		t.Run(string(phase), func(t *testing.T) { test(t, withStateTable(mode), phase) })
 	}

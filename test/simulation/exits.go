@@ -62,6 +62,7 @@ func (w *world) lastQuery(p *process) time.Time {
 	since := time.Now().Add(-roundTrips)
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for _, s := range slices.Backward(w.stalls) {
 		if s.host == p.host && s.to.Add(time.Second).After(since) { // closing the stream takes a moment too
 			since = s.from.Add(-roundTrips)

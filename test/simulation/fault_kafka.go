@@ -82,6 +82,7 @@ func (w *world) fault(f kfake.Fault, last time.Duration) {
 	if sink.Classify(f.Err) == sink.Topic || slices.Contains(f.Keys, kmsg.CreateTopics) {
 		w.excuse(exitTopic, last)
 	}
+
 	h := w.kafka.Fault(f)
 	w.later(last, func() {
 		w.mu.Lock()
@@ -117,6 +118,7 @@ func containsEvent(event outbox.EventID) func(kmsg.Request) bool {
 		if !ok {
 			return false
 		}
+
 		for _, t := range req.Topics {
 			for _, p := range t.Partitions {
 				if bytes.Contains(p.Records, id) {

@@ -37,15 +37,18 @@ func (a IsolateLeader) do(w *world) {
 	if holder == nil {
 		return
 	}
+
 	for i := range w.ports {
 		if a.Broker >= 0 && i != a.Broker%len(w.ports) {
 			continue
 		}
+
 		block := func(delta int) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
 			w.isolated[route{from: holder.Process(), to: brokerAddress(i)}] += delta
 		}
+
 		block(1)
 		w.later(a.For, func() { block(-1) })
 		for _, l := range w.kafkaLinks(i) {

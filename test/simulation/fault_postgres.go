@@ -41,16 +41,19 @@ func (a StallPostgres) do(w *world) {
 	if host == "" {
 		return
 	}
+
 	w.pg.Checker().Excuse(host)
 	w.blockWrites(a.For)
 	slot, _ := w.slotState()
 	w.mu.Lock()
 	w.stalls = append(w.stalls, stall{interval: lasting(a.For), host: host, after: slot.ConfirmedFlushLSN})
 	w.mu.Unlock()
+
 	links := w.postgresLinks(host)
 	for _, l := range links {
 		l.Stall()
 	}
+
 	w.later(a.For, func() {
 		for _, l := range links {
 			l.Resume()
@@ -146,15 +149,18 @@ func (a Promote) do(w *world) {
 		if n := len(txns) - a.Txns; a.Txns > 0 && n >= 0 && n < len(txns) {
 			at = txns[n].Final
 		}
+
 		for i := len(txns) - 1; a.Bare && i >= 0; i-- {
 			if len(txns[i].Rows()) > 0 {
 				at = txns[i].End
 				break
 			}
 		}
+
 		w.mu.Lock()
 		w.promoted = true
 		w.mu.Unlock()
+
 		w.rollBack(func() {
 			w.pg.Promote(at)
 			if a.NoSlots {
@@ -296,6 +302,7 @@ func (w *world) someRows(n int) []int64 {
 	if len(w.recent) == 0 {
 		return nil
 	}
+
 	rng := rand.New(rand.NewPCG(w.plan.Seed, uint64(len(w.recent))))
 	var ids []int64
 	for range n {

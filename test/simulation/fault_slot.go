@@ -35,6 +35,7 @@ func (a ReplaceSlot) do(w *world) {
 		if _, exists := w.pg.Slot(w.shards()[0].Name(name)); exists && name != w.slot() || !w.dropSlots() {
 			return
 		}
+
 		Rename{Slot: name}.do(w)
 		if !w.pg.HasSlotRecord() {
 			for _, e := range skipped {

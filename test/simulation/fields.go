@@ -57,6 +57,7 @@ func jsonField(object []byte, name string) []byte {
 	if name == "data" {
 		return data[:len(data)-1]
 	}
+
 	_, value, found := bytes.Cut(head, []byte(`"`+name+`": `))
 	switch {
 	case !found:
@@ -74,6 +75,7 @@ var everyRoute = func() (rows []pgfake.Row) {
 		fields{tenant: tenants[0], kind: aggregates[0], event: events[0], to: topic}.apply(&r)
 		rows = append(rows, r)
 	}
+
 	for _, aggregate := range aggregates {
 		for _, event := range events {
 			for _, tenant := range tenants {

@@ -20,6 +20,7 @@ func TestTransactionOutlastsPublicationGap(t *testing.T) {
 				{At: 3500 * time.Millisecond, Do: Write{Seed: 2, Rows: 2, Keys: 1, How: Slow, Late: 10 * time.Second, Delete: after == checkpoint.Mark}},
 				{At: 20 * time.Second, Do: Write{Seed: 3, Rows: 2, Keys: 1}},
 			}}
+
 			p.Setup.After = after
 			p.Expect = []Exception{Missed}
 			if r := mustPass(t, p); r.Excepted[string(Missed)] != 1 {

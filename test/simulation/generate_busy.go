@@ -13,21 +13,25 @@ func busy(p Plan) Plan {
 	if !g.one(3) {
 		return p
 	}
+
 	var anchors []time.Duration
 	for _, step := range p.Steps {
 		if w, ok := step.Do.(Write); isFault(step.Do) || ok && w.Delete {
 			anchors = append(anchors, step.At)
 		}
 	}
+
 	for n := range uint64(1 + g.IntN(3)) {
 		at := g.moment()
 		if len(anchors) > 0 && g.one(2) {
 			at = max(0, pick(g, anchors)-g.between(time.Second, 4*time.Second).Truncate(time.Millisecond))
 		}
+
 		a := BusyWalsender{For: g.between(2*time.Second, 20*time.Second), Rows: pick(g, []int{0, 0, 1, 10})}
 		if g.one(3) {
 			a.Pace = g.between(50*time.Millisecond, time.Second)
 		}
+
 		p.Steps = append(p.Steps, Step{At: at, Do: a})
 		for i := range uint64(12) {
 			w := Write{Seed: p.Seed<<20 | 1<<19 | 1<<17 | n<<8 | i, Rows: 1 + g.IntN(8), Keys: 3, How: pick(g, []How{Plain, Plain, Plain, Hidden, Async, Slow})}

@@ -151,10 +151,12 @@ func setupFaults(s Setup) []fault {
 	if !s.State {
 		return faults
 	}
+
 	faults = append(faults, func(g *generator) Action { return LockState{For: g.between(100*time.Millisecond, 20*time.Second)} })
 	if !s.Default {
 		faults = append(faults, func(*generator) Action { return ReplaceSlot{Name: "other"} })
 	}
+
 	faults = append(faults,
 		func(*generator) Action { return DropSlot{} },
 		func(*generator) Action { return LoseSlot{} },

@@ -12,6 +12,7 @@ func inProgress(p Plan) Plan {
 	if g.one(2) {
 		return p
 	}
+
 	p.Setup.WorkMem = pick(g, []int{512, 4 << 10, 64 << 10})
 	for i, step := range p.Steps {
 		if w, ok := step.Do.(Write); ok && g.one(3) {
@@ -21,6 +22,7 @@ func inProgress(p Plan) Plan {
 			p.Steps[i].Do = w
 		}
 	}
+
 	if g.one(8) {
 		p.Steps = append(p.Steps, Step{At: g.moment(), Do: overflowing(p.Seed<<20|1<<19|1<<18, pick(g, []How{Plain, Slow, Aborted}))})
 	}

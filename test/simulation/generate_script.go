@@ -61,16 +61,19 @@ func (s *script) episode() {
 		s.addOneOf(s.obstacles)
 		s.wait(atOnce, briefly, duringStart)
 	}
+
 	moves := slices.Repeat([]func(){s.stop}, 1+s.IntN(3))
 	if len(s.detours) > 0 && !s.one(4) {
 		moves = slices.Insert(moves, s.IntN(len(moves)+1), s.detour)
 	}
+
 	for i, move := range moves {
 		if i == 0 || !s.one(3) {
 			s.write()
 		}
 		move()
 	}
+
 	s.wait(atOnce, briefly, untilQuiet)
 	if s.attentive && s.one(2) {
 		s.add(Attend{})
@@ -85,6 +88,7 @@ func (s *script) write() {
 	if !s.one(5) { // a relay stores its progress at most once a second, so it will not do so for the next rows
 		s.add(s.rows.lone(), AtCall{Limit: 100*time.Millisecond + 10*s.plan.Setup.Delay})
 	}
+
 	w, lockedFor := s.commit()
 	switch {
 	case s.deadLetters && (w.Poison != NoPoison && !s.one(3) || s.one(6)):
@@ -118,6 +122,7 @@ func (s *script) detour() {
 		s.wait(briefly, duringStart)
 		s.addOneOf(pick(s.generator, [][]fault{s.detours, s.obstacles}))
 	}
+
 	s.commit()
 	if hasStages && !s.one(3) {
 		s.followStages()
@@ -133,6 +138,7 @@ func (s *script) followStages() {
 	if setup := s.plan.Setup; setup.After == checkpoint.Keep && !setup.MarksByHand { // walrelay slot recover leaves the phase alone
 		stages = 2
 	}
+
 	for range stages {
 		s.add(AtCall{N: 1, Of: Stages, Limit: longestLock + s.plan.Setup.Retry})
 		if s.one(2) {

@@ -53,6 +53,7 @@ func (g *generator) changes(setup Setup, base Settings, candidates []settings.Se
 		if !g.one(share) {
 			continue
 		}
+
 		value := pick(g, s.Simulation)
 		if value == base[s.Name] {
 			value = ""
@@ -141,6 +142,7 @@ func (g *generator) backlog(p Plan) []Step {
 	at := g.moment()
 	seed := p.Seed<<20 | 1<<19
 	write := Write{Seed: seed, Rows: p.Setup.BatchRows + 1 + g.IntN(min(8*p.Setup.BatchRows, 400)), Keys: 1, Only: 1, Size: 10}
+
 	steps := []Step{{At: at + 3*second, Do: write}}
 	switch pausable := p.Setup.State && !p.Settings.halts(); {
 	case p.Setup.Default, pausable && !g.one(4):
@@ -153,6 +155,7 @@ func (g *generator) backlog(p Plan) []Step {
 		mistake := Settings{allowList: pick(g, settings.Named(allowList).Simulation), "RELAY_ON_POISON": ""}
 		steps = append(steps, Step{At: at, Do: Reconfigure{Set: mistake, For: wait}})
 	}
+
 	// Without latency, the release would take no virtual time, and no write could fall into it.
 	steps = append(steps, Step{At: at + wait, Do: SlowKafka{Delay: g.between(30*time.Millisecond, 150*time.Millisecond), For: 6 * second}})
 	for next := at + wait; next < at+wait+6*second; next += g.between(50*time.Millisecond, 400*time.Millisecond).Truncate(time.Millisecond) {

@@ -40,6 +40,7 @@ func TestDefaultsMatchTheProduct(t *testing.T) {
 	if err := parse(want.environment(want.Mode, names{}), &o.Replication, &o.Polling, &o.Kafka, &o.Relay); err != nil {
 		t.Fatal(err)
 	}
+
 	got := want
 	got.Mode = o.Relay.Mode
 	got.After = o.Relay.AfterPublish
@@ -64,6 +65,7 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 		for _, step := range p.Steps {
 			kinds.add(kind(step.Do), 1)
 		}
+
 		drawn.merge(kinds)
 		s := p.Setup
 		for name, is := range map[string]bool{
@@ -79,21 +81,25 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 			}
 		}
 	}
+
 	for seed := range uint64(200) {
 		for _, step := range generateSmall(seed).Steps {
 			drawn.add(kind(step.Do), 1)
 		}
 	}
+
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	action := regexp.MustCompile(`func \((?:\w+ )?([A-Z]\w+)\) do\(`)
 	for _, file := range files {
 		for _, m := range action.FindAllStringSubmatch(readFile(t, file), -1) {
 			drawn.add(m[1], 0)
 		}
 	}
+
 	for name, n := range drawn {
 		if n == 0 && name != "Chain" && name != "ToLeader" { // those are for fixed scenarios
 			t.Errorf("never generated: %s", name)
@@ -115,6 +121,7 @@ func TestGeneratorDrawsEverySetting(t *testing.T) {
 			}
 		}
 	}
+
 	for _, s := range settings.All() {
 		for _, value := range s.Simulation {
 			if !drawn[[2]string{s.Name, value}] {
@@ -123,6 +130,7 @@ func TestGeneratorDrawsEverySetting(t *testing.T) {
 			delete(drawn, [2]string{s.Name, value})
 		}
 	}
+
 	for setting := range drawn {
 		t.Errorf("the table of settings lacks %s=%s", setting[0], setting[1])
 	}

@@ -114,14 +114,17 @@ func runGenerated(t *testing.T, n int, names ...string) {
 	if *seed > 0 {
 		n = len(names)
 	}
+
 	n = cmp.Or(*runs, n)
 	first := max(1, *seed)
 	t.Logf("the seeds start at %d", first)
+
 	var total struct {
 		sync.Mutex
 		Counts
 		failed []string
 	}
+
 	var next, broken atomic.Int64
 	began := time.Now()
 	progress := time.NewTicker(30 * time.Second) // progress is logged with -v
@@ -132,6 +135,7 @@ func runGenerated(t *testing.T, n int, names ...string) {
 			fmt.Println(command)
 		}
 	})
+
 	for worker := range runtime.GOMAXPROCS(0) {
 		t.Run(fmt.Sprint("worker", worker), func(t *testing.T) {
 			t.Parallel()
@@ -141,14 +145,17 @@ func runGenerated(t *testing.T, n int, names ...string) {
 				if *withoutPool && p.Setup.Tenants == 0 {
 					p.Setup.Pool = NoPool
 				}
+
 				select {
 				case <-progress.C:
 					t.Logf("%d of %d scenarios run, %d failed", i, n, broken.Load())
 				default:
 				}
+
 				if *printPlans {
 					t.Log(p)
 				}
+
 				r := run(t, p)
 				total.Lock()
 				total.add(r.Counts)
@@ -183,11 +190,13 @@ func reportFailure(t *testing.T, generator string, r Result, full bool) {
 		t.Errorf("%s, seed %d: %v", generator, r.Plan.Seed, r.Violations[0])
 		return
 	}
+
 	r = Shrink(r, *shrinkTime, func(p Plan) (Result, bool) { return runOnce(t, p) })
 	var b strings.Builder
 	for _, v := range r.Violations {
 		fmt.Fprintln(&b, v)
 	}
+
 	fmt.Fprintf(&b, "\nplan, shrunk from %d steps to %d:\n%s", len(first.Plan.Steps), len(r.Plan.Steps), r.Plan)
 	fmt.Fprintf(&b, "\nrelay logs:\n%s", r.Log)
 	fmt.Fprintf(&b, "\nviolations of seed %d before shrinking:\n", first.Plan.Seed)

@@ -17,6 +17,7 @@ func TestDiskGuardKeepsTheOnlyCopy(t *testing.T) {
 		{At: 13 * s, Do: Write{Seed: 2, Rows: 20, Keys: 10, Delete: true}},
 		{At: 14 * s, Do: WALBurst{For: s}},
 	}
+
 	for name, c := range map[string]struct {
 		change func(*Setup)
 		then   []Step

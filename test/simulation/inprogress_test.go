@@ -18,6 +18,7 @@ func TestTransactionsInProgress(t *testing.T) {
 	during := func(fault Action) []Step {
 		return []Step{{At: s, Do: held}, {At: 2 * s, Do: small(2)}, {At: 3 * s, Do: fault}, {At: 6 * s, Do: small(3)}}
 	}
+
 	deleted := held
 	deleted.Delete = true
 	released := held
@@ -63,6 +64,7 @@ func TestTransactionsInProgress(t *testing.T) {
 					setup.After = checkpoint.Keep
 					setup.Early = false
 				}
+
 				r := mustPass(t, Plan{Setup: setup, Steps: c.steps})
 				_, cause, fellBack := strings.Cut(r.Log, "cannot be read while it is in progress")
 				cause, _, _ = strings.Cut(cause, "\n")

@@ -36,6 +36,7 @@ func (j *journal) add(line []byte) {
 	if r := parseRange(line); r.report != unreported {
 		j.ranges = append(j.ranges, r)
 	}
+
 	j.stateless = j.stateless || bytes.Contains(line, []byte("gaps cannot be detected"))
 	j.kafkaLoss = j.kafkaLoss || bytes.Contains(line, []byte("kafka lost acknowledged records"))
 	if m := deletedReport.FindSubmatch(line); m != nil {
@@ -85,10 +86,12 @@ func parseRange(line []byte) loggedRange {
 	if !bytes.Contains(line, []byte("from_lsn=")) {
 		return loggedRange{}
 	}
+
 	values := make(map[string]string)
 	for _, m := range logAttribute.FindAllStringSubmatch(string(line), -1) {
 		values[m[1]] = m[2]
 	}
+
 	from, fromErr := pglogrepl.ParseLSN(values["from_lsn"])
 	to, toErr := pglogrepl.ParseLSN(values["to_lsn"])
 	switch {

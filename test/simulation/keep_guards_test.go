@@ -50,6 +50,7 @@ func (a timeOut) do(w *world) {
 			return nil, &pgfake.Error{Code: "55P03", Message: "canceling statement due to lock timeout"}
 		},
 	}
+
 	w.pg.Handle(failing)
 	w.later(a.For, func() {
 		over.Store(true)
@@ -92,6 +93,7 @@ func (d lockEveryRow) do(w *world) {
 				ids = append(ids, r.ID)
 			}
 		}
+
 		w.later(time.Duration(d), func() {
 			for _, id := range ids {
 				w.pg.UnlockRow(id)

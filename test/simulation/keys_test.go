@@ -14,6 +14,7 @@ func TestConnectionsEndWhileTheStatusIsRead(t *testing.T) {
 		Setup: plain(checkpoint.Mark),
 		Steps: append(every(3*time.Second, 60*time.Second, 731*time.Millisecond, Terminate{}), few(time.Second), few(65*time.Second)),
 	}
+
 	p.Setup.Delay = 30 * time.Millisecond
 	p.Setup.Shape = Shape{Status: true}
 	p.Steps = sorted(p.Steps)

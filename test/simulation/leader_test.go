@@ -64,6 +64,7 @@ func (a freeze) do(w *world) {
 		if holder == nil {
 			return
 		}
+
 		*a.held++
 		w.later(leader.IdleTimeout, func() {
 			if w.lockHolder() == holder {

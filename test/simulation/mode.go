@@ -63,6 +63,7 @@ func (t Table) String() string {
 	if !t.Tables() {
 		return "mode wal"
 	}
+
 	s := fmt.Sprintf("mode %s, batches of %d rows and %v", t.name(), t.BatchRows, t.BatchBytes)
 	if t.State {
 		s += fmt.Sprintf(", sweep every %v, back to the WAL after %v", t.Sweep, t.Retry)
@@ -106,6 +107,7 @@ func (s Setup) environment(mode relay.Mode, n names) map[string]string {
 	if s.Default {
 		return env
 	}
+
 	env["KAFKA_MAX_MESSAGE_BYTES"] = fmt.Sprint(s.MaxMessage)
 	env["KAFKA_TOPIC_PARTITIONS"] = fmt.Sprint(s.Partitions)
 	env["REPLICATION_SLOT"] = n.slot
@@ -115,6 +117,7 @@ func (s Setup) environment(mode relay.Mode, n names) map[string]string {
 	if s.After == checkpoint.Keep && s.DeadLetters {
 		env["RELAY_KEEP_DEAD_LETTERS"] = "true"
 	}
+
 	env["RELAY_MODE"] = string(mode)
 	env["RELAY_SWEEP_INTERVAL"] = s.Sweep.String()
 	if s.Exact {

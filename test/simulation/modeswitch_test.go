@@ -19,6 +19,7 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 		first = 4 * time.Second // topic metadata is cached and slot creation begins
 		last  = 9 * time.Second
 	)
+
 	step := 290 * time.Millisecond
 	for _, c := range []struct {
 		name    string
@@ -42,6 +43,7 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 				name = name + ", exactly once"
 				slow = 15 * time.Millisecond
 			}
+
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				moves := 0
@@ -58,6 +60,7 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 							p.Steps = append(p.Steps, Step{At: at, Do: c.do})
 						}
 					}
+
 					r := run(t, p)
 					if len(r.Violations) > 0 || r.Duplicates > 0 && (exact || !c.repeats) {
 						t.Fatalf("at %v: %d duplicates; %v\n%s", at, r.Duplicates, r.Violations, r.Log)
@@ -65,6 +68,7 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 					moves = moves + r.Moves
 					repeated = repeated + r.Duplicates
 				}
+
 				t.Logf("%d changes, %d duplicates", moves, repeated)
 				if moves < int((last-first)/step) {
 					t.Error("too few switches to streaming")
@@ -100,6 +104,7 @@ func TestLockLostDuringHandoverCopy(t *testing.T) {
 	for at := time.Duration(0); at < 6*time.Second; at += 10 * time.Millisecond {
 		p.Steps = append(p.Steps, Step{At: at, Do: Write{Seed: 1 + uint64(at), Rows: 1, Keys: 3}})
 	}
+
 	slices.SortStableFunc(p.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
 	r := run(t, p)
 	if len(r.Violations) > 0 || r.Duplicates > 0 || !strings.Contains(r.Log, "ping PostgreSQL") {

@@ -30,6 +30,7 @@ func (w *world) ban(host string) {
 	w.mu.Lock()
 	w.banned[host] = true
 	w.mu.Unlock()
+
 	for _, n := range []*memnet.Network{w.postgresNet, w.kafkaNet} {
 		for _, l := range n.Links() {
 			if hostOf(l.From) == host {
@@ -113,6 +114,7 @@ func (w *world) lead(broker int) error {
 	if w.plan.Setup.Brokers == 1 {
 		return nil
 	}
+
 	w.leader = broker % w.plan.Setup.Brokers
 	for i, topic := range slices.Concat(w.topics, w.plan.Setup.tenantTopics()) {
 		for p := range w.plan.Setup.Partitions {

@@ -66,10 +66,12 @@ func TestClosedTopic(t *testing.T) {
 	write := func(at time.Duration, seed uint64) Step {
 		return Step{At: at, Do: Write{Seed: seed, Rows: 100, Keys: 5}}
 	}
+
 	deadLettering := func(s Setup) Setup {
 		s.DeadLetters = true
 		return s
 	}
+
 	for name, setup := range map[string]Setup{
 		"wal": deadLettering(withStateTable(relay.WAL)), "polling": deadLettering(withStateTable(relay.Polling)),
 		"delete": deadLettering(plain(checkpoint.Delete)), "halt": plain(checkpoint.Mark),

@@ -57,32 +57,39 @@ func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
 	if err != nil {
 		return relay.Member{}, err
 	}
+
 	t := &tablePool{queries: postgres.NewPool(outbox.Database, 2), retention: postgres.NewPool(outbox.Database, 1)}
 	o.Registry = prometheus.NewRegistry()
 	o.Member.Queries = t.queries
 	if how == WokenPool {
 		o.Relay.Mode = relay.Auto
 	}
+
 	o.Member.Workers = pool.DefaultWorkers
 	if p.w.plan.Setup.Tenants > 0 {
 		o.Member.Workers = 1
 	}
+
 	t.Pool, err = relay.NewPool(o)
 	if err != nil {
 		return relay.Member{}, err
 	}
+
 	t.outbox = t.Add(tableOID, o.Replication.Publication)
 	var placeholders []*pool.Table // they fill the other workers
 	for i := range uint32(o.Member.Workers - 1) {
 		placeholders = append(placeholders, t.Add(1+i, ""))
 	}
+
 	t.neighbour = t.Add(pool.DefaultWorkers, "")
 	for _, other := range placeholders {
 		t.Remove(other)
 	}
+
 	for i := range p.w.plan.Setup.Tenants {
 		t.tenants = append(t.tenants, p.newTenant(t.Pool, i))
 	}
+
 	p.pool = t
 	p.w.mu.Lock()
 	p.w.counts.Pooled++
@@ -99,21 +106,25 @@ func (p *process) runPooled(ctx context.Context) error {
 	defer p.pool.retention.CloseIdle()
 	ctx, stopRelay := context.WithCancel(ctx)
 	defer stopRelay()
+
 	poolCtx, stopPool := context.WithCancel(context.Background())
 	defer stopPool()
 	var running sync.WaitGroup
 	var failure error
 	running.Go(func() { failure = p.pool.Run(poolCtx) })
 	running.Go(func() { p.takeTurns(poolCtx) })
+
 	running.Go(func() {
 		<-p.pool.Stopped()
 		p.relay.Abort()
 		stopRelay()
 	})
+
 	var tenants sync.WaitGroup
 	for _, t := range p.pool.tenants {
 		tenants.Go(func() { t.run(ctx) })
 	}
+
 	err := p.relay.Run(ctx)
 	stopRelay()
 	tenants.Wait()
@@ -142,6 +153,7 @@ func (p *process) takeTurns(ctx context.Context) {
 				return
 			default:
 			}
+
 			p.pool.lastTurn.Store(new(time.Now()))
 			holder := p.w.lockHolder()
 			status := p.relay.Status()

@@ -96,6 +96,7 @@ func (r *replica) run(ctx context.Context) {
 			r.w.violate(NothingRuns, "a relay could not be created: %v", err)
 			return
 		}
+
 		stop := context.AfterFunc(ctx, p.finalStop)
 		err = p.run(runCtx)
 		r.clear()
@@ -110,6 +111,7 @@ func (r *replica) run(ctx context.Context) {
 			r.w.violate(Progress, "relay %d took %v to stop", p.n, p.stopTime())
 		}
 		r.w.checkMemory(p, p.relay.Status())
+
 		down := time.Duration(p.down.Load())
 		if !p.killed.Load() {
 			r.w.checkExit(p, err)
@@ -161,6 +163,7 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	p.after = setup.After
 	p.shard = w.shards()[replica%len(w.shards())]
 	w.hosts.Store(p.host, p)
+
 	o := relay.Options{
 		Database: "postgres://relay@" + postgresAddress + "/app?sslmode=disable",
 		Log:      slog.New(slog.NewTextHandler(&prefixed{to: w.log, prefix: fmt.Sprintf("[%d] ", p.n)}, &slog.HandlerOptions{ReplaceAttr: shortTime})),
@@ -172,10 +175,12 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 		Trace:      hook{l: w.ledger, process: p},
 		SettleRows: setup.Settle,
 	}
+
 	p.settings = *w.settings.Load()
 	if w.haltWithdrawn.Load() {
 		p.settings = p.settings.with(Settings{"RELAY_ON_POISON": ""})
 	}
+
 	p.routing = newRouting(setup, p.settings)
 	settings := p.settings.with(setup.environment(p.mode, p.names))
 	if w.backlogConfirmed.Load() {
@@ -187,6 +192,7 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	if setup.Shards > 1 {
 		o.Shard = 1 + replica%setup.Shards
 	}
+
 	var err error
 	if how := setup.pooling(w.plan.Seed, p.n); how != NoPool {
 		o.Member, err = p.joinPool(o, how)
@@ -194,6 +200,7 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 			return nil, nil, err
 		}
 	}
+
 	p.options = o
 	p.relay, err = relay.New(o)
 	if err != nil {

@@ -34,6 +34,7 @@ func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 	if len(left) == 0 {
 		return nil, nil
 	}
+
 	client, err := kgo.NewClient(
 		kgo.SeedBrokers(brokerAddress(0)), kgo.Dialer(w.kafkaNet.From("10.9.9.9")), kgo.DisableClientMetrics(),
 		kgo.ConsumePartitions(partitions), kgo.FetchMaxWait(100*time.Millisecond),
@@ -46,6 +47,7 @@ func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 		return nil, err
 	}
 	defer client.Close()
+
 	var records []*kgo.Record
 	for len(left) > 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -58,6 +60,7 @@ func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 		if err := fetches.Err(); err != nil && !errors.Is(err, context.DeadlineExceeded) {
 			return records, err
 		}
+
 		fetches.EachRecord(func(r *kgo.Record) {
 			if !r.Attrs.IsControl() {
 				records = append(records, r)

@@ -78,6 +78,7 @@ func (w *world) remainingTableWork(optional []*expected) (remaining string, need
 		if w.onlyPolls() {
 			optional = nil
 		}
+
 		for _, e := range optional {
 			if st, ok := w.pg.Row(e.row.ID); ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero() {
 				pending--
@@ -106,6 +107,7 @@ func (w *world) remainingSlotWork() string {
 	if w.onlyPolls() {
 		return ""
 	}
+
 	slot, ok := w.slotState()
 	if !ok {
 		return "there is no slot"
@@ -113,6 +115,7 @@ func (w *world) remainingSlotWork() string {
 	if w.hasState() && w.storedPhase() != "streaming" || !slot.Streaming {
 		return "no relay streams"
 	}
+
 	// A shard stores each LSN before it confirms it, which gives the other shards new WAL to confirm.
 	// They must therefore reach the end that the WAL had when all other work was done.
 	if w.finalLSN == 0 || w.plan.Setup.Shards < 2 {
@@ -146,6 +149,7 @@ func within(d time.Duration, f func()) bool {
 	go func() { f(); close(done) }()
 	t := time.NewTimer(d)
 	defer t.Stop()
+
 	select {
 	case <-done:
 		return true

@@ -62,6 +62,7 @@ func TestRegressions(t *testing.T) {
 	nearby.Delay = time.Millisecond
 	deleting := nearby
 	deleting.After = checkpoint.Delete
+
 	retried := []Step{
 		{At: 1700 * time.Millisecond, Do: Write{Seed: 77, Rows: 5, Keys: 2, Poison: Unroutable}},
 		{At: 1800 * time.Millisecond, Do: Write{Seed: 9, Rows: 5, Keys: 3}},
@@ -71,6 +72,7 @@ func TestRegressions(t *testing.T) {
 		{At: 3482 * time.Millisecond, Do: Restore{Age: time.Second}},
 		{At: 4982 * time.Millisecond, Do: Write{Seed: 6, Rows: 3, Keys: 3}},
 	}
+
 	copied := plain(checkpoint.Mark)
 	copied.DeadLetters = true
 	copied.Copies = true
@@ -81,12 +83,14 @@ func TestRegressions(t *testing.T) {
 	returning.Early = false
 	returning.Delay = 30 * time.Millisecond
 	exact := func(after checkpoint.AfterPublish) Setup { s := plain(after); s.Exact = true; return s }
+
 	unsettled := []Step{
 		{At: 1999 * time.Millisecond, Do: Write{Seed: 1, Rows: 6, Keys: 1}},
 		{At: 2 * time.Second, Do: Housekeeping{}}, // a backup is taken now
 		{At: 3 * time.Second, Do: Kill{Relay: 0, Down: 2 * time.Second}},
 		{At: 3500 * time.Millisecond, Do: Restore{Age: time.Second}},
 	}
+
 	letters := plain(checkpoint.Mark)
 	letters.DeadLetters = true
 	letters.Delay = 5 * time.Millisecond
@@ -331,6 +335,7 @@ func TestRowsAfterBlockedRowAreNotDuplicated(t *testing.T) {
 			{At: 3150 * time.Millisecond, Do: Write{Seed: 4, Rows: 9, Keys: 2}},
 			{At: 3200 * time.Millisecond, Do: Terminate{Replication: true}}, // Kafka answers when the session is over
 		}}
+
 		p.Setup.DeadLetters = true
 		if r := run(t, p); len(r.Violations) > 0 || r.Duplicates > 0 {
 			t.Errorf("%d duplicates; %v\n%s\n%s", r.Duplicates, r.Violations, r.Plan, r.Log)
@@ -346,6 +351,7 @@ func TestOneOfManyDeadLettersIsRejected(t *testing.T) {
 		{At: 1100 * time.Millisecond, Do: Write{Seed: 1, Rows: 12_000, Keys: 5}},
 		{At: 1200 * time.Millisecond, Do: Write{Seed: 2, Rows: 50, Keys: 5, Poison: Refused}},
 	}}
+
 	p.Setup.DeadLetters = true
 	p.Setup.Exact = true
 	p.Setup.Delay = 30 * time.Millisecond

@@ -169,6 +169,7 @@ func TestReleaseEndsBeforePolledRowsAreReplayed(t *testing.T) {
 	for setup.mode(seed, 1) != relay.WAL || setup.mode(seed, 2) != relay.Polling || setup.mode(seed, 3) != relay.Auto {
 		seed++
 	}
+
 	mustPass(t, Plan{Seed: seed, Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
 		{At: 5 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
 		{At: 7 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "app.order.created"}}},
@@ -307,6 +308,7 @@ func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
 	locked := func(seed uint64, poison Poison) Action {
 		return LockedWrite{Write: Write{Seed: seed, Rows: 1, Keys: 1, Only: 1, Poison: poison}, For: 10 * s}
 	}
+
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{
 			At: 1200 * ms,

@@ -20,6 +20,7 @@ func TestPublicationInterruptedBeforeTheFirstStream(t *testing.T) {
 		{At: 4 * time.Second, Do: Unpublish{For: time.Second}},
 		{At: 4500 * time.Millisecond, Do: Write{Seed: 2, Rows: 2, Keys: 1, Delete: true}},
 	}}
+
 	p.Setup.Slot = false
 	p.Setup.Delay = time.Millisecond
 	r := mustPass(t, p)
@@ -53,6 +54,7 @@ func TestDeadLetterLostInAFailoverIsReported(t *testing.T) {
 		if state {
 			p.Setup = withStateTable(relay.WAL)
 		}
+
 		p.Setup.DeadLetters = true
 		p.Expect = []Exception{Missed}
 		if r := mustPass(t, p); r.Excepted[string(Missed)] != 1 {
@@ -73,6 +75,7 @@ func TestReleaseLostInAFailoverIsReported(t *testing.T) {
 				{At: 6 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
 				{At: failover, Do: promoteWithSlot{}},
 			}}
+
 			p.Setup.After = checkpoint.Keep
 			p.Setup.DeadLetters = true
 			p.Setup.Exact = exact
@@ -108,6 +111,7 @@ func TestRowsDeletedBetweenAGapAndPollingAreStreamed(t *testing.T) {
 			{At: 2500 * time.Millisecond, Do: Write{Seed: 2, Rows: 5, Keys: 1, Delete: true}},
 			{At: 3010 * time.Millisecond, Do: Write{Seed: 1, Rows: 5, Keys: 1, Delete: true}},
 		}}
+
 		p.Setup.After = checkpoint.Delete
 		p.Setup.Exact = exact
 		if r := mustPass(t, p); r.Records != 10 {
@@ -123,6 +127,7 @@ func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
 		{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
 		{At: 14 * time.Second, Do: Erase{Rows: 1}},
 	}}
+
 	for _, topic := range topics() {
 		p.Steps = sorted(append(p.Steps, Step{At: time.Second, Do: CloseTopic{Topic: topic, For: 20 * time.Second}}))
 	}
@@ -187,6 +192,7 @@ func TestGapIsIncompleteOnceDeletesWereSeen(t *testing.T) {
 			{At: 13 * s, Do: Write{Seed: 2, Rows: 3, Keys: 1, Delete: true}},
 			{At: 14 * s, Do: DropSlot{}},
 		}}
+
 		p.Setup.After = after
 		if r := mustPass(t, p); r.Excepted[string(Missed)] != 3 {
 			t.Errorf("%s: exceptions: %v; want 3 missed events\n%s", after, r.Excepted, r.Log)

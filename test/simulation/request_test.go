@@ -33,6 +33,7 @@ func TestRequestDuringShutdown(t *testing.T) {
 					{At: 4900 * time.Millisecond, Do: review{}}, // the relay sees the request within a second
 					{At: 5*time.Second + stop, Do: Term{Relay: 0, Timeout: time.Minute, Down: time.Second}},
 				}}
+
 				// Keep events in flight throughout.
 				for at := 4 * time.Second; at < 6*time.Second; at += 50 * time.Millisecond {
 					p.Steps = append(p.Steps, Step{At: at, Do: Write{Seed: uint64(at), Rows: 1, Keys: 5}})

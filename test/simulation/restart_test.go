@@ -18,6 +18,7 @@ func TestDeletedRowIsStreamedAfterSessionRestarts(t *testing.T) {
 	fallback := func(more ...Step) []Step {
 		return sorted(append(more, Step{At: 2 * s, Do: FailStream{For: 3 * s}}, Step{At: 3 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1}}))
 	}
+
 	deleted := Write{Seed: 2, Rows: 1, Keys: 6, Delete: true}
 	for name, steps := range map[string][]Step{
 		"walrelay_state is locked when polling begins": fallback(Step{At: 3 * s, Do: LockState{For: 12 * s}}, Step{At: 7 * s, Do: deleted}), // seed 1019931950
@@ -137,6 +138,7 @@ func TestShutdownDuringAStalledRetry(t *testing.T) {
 		{At: time.Second, Do: Pause{Topic: "app.order.created", For: 4 * time.Second}},
 		{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 	}}
+
 	ended, err := time.ParseDuration(regexp.MustCompile(`t=(\S+) level=INFO msg="published dead letters"`).FindStringSubmatch(mustPass(t, p).Log)[1])
 	if err != nil {
 		t.Fatal(err)

@@ -127,9 +127,11 @@ func (c Counts) String() string {
 		c.Processes, c.Statuses, c.Hits, c.Poison, c.Exits, c.Full)
 	fmt.Fprintf(&b, "%d processes with a pool, %d temporary slots\n", c.Pooled, c.Woken)
 	fmt.Fprintf(&b, "configurations: %v\ntables: %v\nsteps: %v\n", c.Modes, c.Shapes, c.Kinds)
+
 	for _, x := range exceptions {
 		fmt.Fprintf(&b, "exception %s: %d events in %d scenarios\n", x, c.Excepted[string(x)], c.Affected[string(x)])
 	}
+
 	fmt.Fprintf(&b, "an exception has allowed the loss of %d events, and would have allowed that of %d more\n", c.Lost, c.Losable)
 	var unneeded []string
 	for _, name := range allowanceNames() {
@@ -202,12 +204,15 @@ func (w *world) report(r *Result) {
 	for a, n := range w.pg.Checker().Allowed() {
 		r.Allowed.add(string(a), n)
 	}
+
 	r.Woken = r.Allowed[string(pgfake.TemporarySlot)]
 	r.Modes.add(w.plan.Setup.name(), 1)
 	r.Shapes.add(w.plan.Setup.Shape.String(), 1)
+
 	for _, step := range w.plan.Steps {
 		r.Kinds.add(kind(step.Do), 1)
 	}
+
 	for name := range r.Excepted {
 		r.Affected.add(name, 1)
 	}

@@ -16,6 +16,7 @@ func TestFiveRows(t *testing.T) {
 		{At: at(3), Do: LockRows{Rows: 1, For: 10 * time.Second}},
 		{At: at(3) + 100*time.Millisecond, Do: OfflinePartition{Topic: busyTopic, For: 8 * time.Second}},
 	}
+
 	lockedTable := []Step{{At: at(0), Do: LockTable{For: 15 * time.Second}}}
 	for _, c := range []struct {
 		name         string
@@ -37,6 +38,7 @@ func TestFiveRows(t *testing.T) {
 			setup.State = !c.withoutState
 			setup.DeadLetters = true
 			setup.Partitions = 2
+
 			var writes []Step
 			for row := 1; row <= 5; row++ {
 				w := write(row)

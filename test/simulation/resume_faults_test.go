@@ -48,6 +48,7 @@ func TestCrashDuringDeadLetterRetry(t *testing.T) {
 		{At: 3 * time.Second, Do: Write{Seed: 4, Rows: 5, Keys: 1}},
 		{At: 4 * time.Second, Do: review{}},
 	}
+
 	for _, setup := range withDeadLetters(exactly([]Setup{streams()[1], tables()[0]})) {
 		t.Run(short(setup), func(t *testing.T) {
 			t.Parallel()
@@ -56,6 +57,7 @@ func TestCrashDuringDeadLetterRetry(t *testing.T) {
 			if match == nil {
 				t.Fatal("no dead letter was published")
 			}
+
 			end, err := time.ParseDuration(match[1])
 			if err != nil {
 				t.Fatal(err)

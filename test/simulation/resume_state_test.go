@@ -22,6 +22,7 @@ func TestResumeState(t *testing.T) {
 	warm := Step{At: time.Second, Do: Write{Seed: 1, Rows: 50, Keys: 5}}
 	all := slices.Concat(streams(), exactly(streams()))
 	forgotten := []Exception{Forgotten}
+
 	var rejected []Step
 	for key := 1; key < 10; key++ {
 		at := time.Duration(4+key) * time.Second
@@ -30,12 +31,14 @@ func TestResumeState(t *testing.T) {
 			Step{At: at, Do: Write{Seed: seed, Rows: 1, Keys: 1, Only: key}},
 			Step{At: at + 2*ms, Do: Write{Seed: seed + 1, Rows: 1, Keys: 1, Only: key}}) // often produced just as the rejection arrives
 	}
+
 	deleting := []Step{warm,
 		{At: 4 * time.Second, Do: Write{Seed: 2, Rows: 20, Keys: 5, Delete: true}}, few(4100 * ms),
 		{At: 4100 * ms, Do: Erase{Rows: 9}}, {At: 4110 * ms, Do: Write{Seed: 3, Rows: 20, Keys: 5, Delete: true}},
 		{At: 4150 * ms, Do: Kill{Relay: 0, Down: time.Second}}, {At: 4200 * ms, Do: Write{Seed: 4, Rows: 20, Keys: 5, Delete: true}},
 		few(4200 * ms), {At: 8 * time.Second, Do: Crash{Down: time.Second}}, few(12 * time.Second),
 	}
+
 	scenarios := []resumeCase{
 		{name: "another relay redelivers the first events of a key and crashes, and the former leader takes over",
 			in: paired(havingState(settling(streams()))), steps: []Step{
@@ -157,6 +160,7 @@ func TestResumeState(t *testing.T) {
 		{name: "relays are given another slot", in: keeping(all), expect: forgotten, steps: steps([]Step{warm,
 			{At: 4503 * ms, Do: Rename{Slot: "other"}}, {At: 5003 * ms, Do: Kill{Relay: 0, Down: time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
 	}
+
 	dies := []Step{{At: 7003 * ms, Do: Kill{Relay: 0, Down: 700 * ms}}}
 	busy := steps([]Step{warm}, load(4*time.Second, 9*time.Second, 100*ms))
 	poison := []Step{{At: 6700 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 1, Poison: Unroutable}}}
@@ -168,6 +172,7 @@ func TestResumeState(t *testing.T) {
 			resumeCase{name: name + ", and the relay crashes with the old server", in: all, expect: forgotten, steps: steps(busy, dies, promoted)},
 			resumeCase{name: name + ", and maybe without a dead letter", in: withDeadLetters(all), expect: forgotten, steps: steps(busy, poison, promoted)})
 	}
+
 	for _, c := range []struct {
 		at   time.Duration // a backup is taken every two seconds
 		name string
@@ -185,6 +190,7 @@ func TestResumeState(t *testing.T) {
 			resumeCase{name: c.name + ", and the relay crashes", in: exactly(streams()), expect: forgotten, steps: steps(busy, restored, dies)},
 			resumeCase{name: c.name + ", after a dead letter", in: withDeadLetters(all), expect: forgotten, steps: steps(busy, poison, restored)})
 	}
+
 	// Regression for seed 91269139. The race occurs in a few percent of runs, so use -count=20.
 	for after := 4100 * ms; after < 5*time.Second; after += 50 * ms {
 		scenarios = append(scenarios, resumeCase{name: fmt.Sprintf("the lock is lost %v after rows began to wait for their copy, and another relay leads", after),
@@ -194,6 +200,7 @@ func TestResumeState(t *testing.T) {
 					Do: between{Write: Write{Seed: 2, Rows: 300, Keys: 5}, After: after, Then: Terminate{Replication: true}},
 				}}})
 	}
+
 	for _, h := range scenarios {
 		for _, setup := range h.in {
 			t.Run(h.name+"/"+short(setup), func(t *testing.T) {
@@ -247,6 +254,7 @@ func TestCrashAroundDeadLetters(t *testing.T) {
 		{At: 2500 * ms, Do: Write{Seed: 3, Rows: 5, Keys: 2}},
 		{At: 5 * time.Second, Do: review{}},
 	}, load(4900*ms, 5100*ms, 20*ms))
+
 	for _, h := range []struct {
 		resumeCase
 		from, to, pause time.Duration
@@ -452,6 +460,7 @@ func (a between) do(w *world) {
 				time.Sleep(10 * time.Millisecond)
 			}
 		}
+
 		a.Write.do(w)
 		time.Sleep(a.After)
 		a.Then.do(w)
@@ -472,6 +481,7 @@ func (a adjoin) do(w *world) {
 	rows, _ := a.rows(w.plan.Setup)
 	tx := w.pg.Begin()
 	tx.Insert(rows...)
+
 	w.later(a.After, func() {
 		slot, _ := w.pg.Slot(w.slot())
 		txn := tx.Commit()

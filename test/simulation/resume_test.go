@@ -69,6 +69,7 @@ func TestHaltLeavesNoEarlierEventInTheSlot(t *testing.T) {
 		{At: 1200 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 1, Only: 1, Delete: true}},
 		halt,
 	}})
+
 	mustPass(t, Plan{Setup: withState[0], Steps: []Step{
 		{At: time.Second, Do: Outage{Broker: -1, For: 30 * time.Second}},
 		{At: 1200 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 1, Delete: true}},

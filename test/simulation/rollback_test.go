@@ -20,6 +20,7 @@ func TestReusedIDIsPolledInOrder(t *testing.T) {
 	for setup.mode(seed, 1) != relay.WAL || setup.mode(seed, 2) != relay.Polling {
 		seed++
 	}
+
 	mustPass(t, Plan{Seed: seed, Setup: setup, Steps: steps([]Step{
 		{At: 6 * time.Second, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
 		{At: 6050 * time.Millisecond, Do: Kill{Relay: 0, Down: 4 * time.Second}},

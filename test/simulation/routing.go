@@ -57,11 +57,13 @@ func newRouting(setup Setup, s Settings) *routing {
 		r.explicitTopic = "-"
 		r.partitionKey = "-"
 	}
+
 	for entry := range strings.SplitSeq(s["ROUTER_TOPIC_MAP"], ",") {
 		if from, to, ok := strings.Cut(entry, "="); ok {
 			r.topicMap[from] = to
 		}
 	}
+
 	if pattern := s["ROUTER_TOPIC_REGEX"]; pattern != "" {
 		r.aggregatePattern = regexp.MustCompile("^(?:" + pattern + ")$")
 	}
@@ -90,6 +92,7 @@ func (r *routing) value(row *pgfake.Row, name string) (text string, ok bool) {
 	if raw, malformed := row.Text[name]; malformed {
 		return string(raw), raw != nil
 	}
+
 	switch name {
 	case "", "-":
 		return "", false
@@ -146,6 +149,7 @@ func render(template string, value func(name string) (string, bool)) (string, bo
 		if !found {
 			return b.String(), true
 		}
+
 		var name string
 		name, template, _ = strings.Cut(rest, "}")
 		text, ok := value(name)
@@ -160,6 +164,7 @@ func (r *routing) topic(row *pgfake.Row) string {
 	if topic, ok := r.value(row, r.explicitTopic); ok {
 		return topic
 	}
+
 	aggregate := r.text(row, r.aggregateType)
 	event := r.text(row, r.eventType)
 	topic := cmp.Or(r.topicMap[aggregate+"."+event], r.topicMap[aggregate])
@@ -180,6 +185,7 @@ func (r *routing) topic(row *pgfake.Row) string {
 			return r.value(row, name)
 		})
 	}
+
 	if r.renamePattern != nil {
 		return r.renamePattern.ReplaceAllString(topic, r.renameTo)
 	}
@@ -229,6 +235,7 @@ func (r *routing) hash(key []byte) int {
 		signed := int(int32(h.Sum32()))
 		return max(signed, -signed) % r.partitions
 	}
+
 	if r.murmur2 == nil {
 		r.murmur2 = kgo.StickyKeyPartitioner(nil).ForTopic("")
 	}

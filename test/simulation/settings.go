@@ -72,10 +72,12 @@ func (a Reconfigure) do(w *world) {
 	if changed.halts() { // the operator tries again
 		w.haltWithdrawn.Store(false)
 	}
+
 	a.restart(w)
 	if a.For == 0 {
 		return
 	}
+
 	w.later(a.For, func() {
 		if w.settings.CompareAndSwap(&changed, &w.plan.Settings) {
 			a.restart(w)

@@ -76,6 +76,7 @@ func TestRowsOfADisallowedTopicKeepTheirOrder(t *testing.T) {
 		"OUTBOX_COLUMN_PARTITION_KEY": "tenant", "ROUTER_TOPIC_MAP": "order=orders,order.closed=archive,user.created=signups",
 		"ROUTER_TOPIC_ALLOW": "own.a,orders,archive,signups,*.closed",
 	}
+
 	for seed := range uint64(4) {
 		mustPass(t, Plan{Setup: setup, Settings: settings, Steps: []Step{
 			{At: 3 * time.Second, Do: Write{Seed: 1464868258447434 + seed, Rows: 41, Keys: 5}},

@@ -20,6 +20,7 @@ func Shrink(r Result, timeout time.Duration, play func(Plan) (r Result, ok bool)
 			}
 		}
 	}
+
 	for i := 0; i < len(s.best.Plan.Steps) && s.more(); i++ {
 		for _, smaller := range smaller(s.best.Plan.Steps[i].Do) {
 			if s.tryIfCompatible(s.best.Plan.with(i, smaller)) {
@@ -28,12 +29,14 @@ func Shrink(r Result, timeout time.Duration, play func(Plan) (r Result, ok bool)
 			}
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(s.best.Plan.Settings)) {
 		p := s.best.Plan
 		p.Settings = maps.Clone(p.Settings)
 		delete(p.Settings, name)
 		s.tryIfCompatible(p)
 	}
+
 	for _, simplify := range []func(*Setup){
 		func(s *Setup) { s.Brokers, s.Partitions, s.Relays = 1, 1, 1 },
 		func(s *Setup) { s.Shape = Shape{} },
@@ -64,10 +67,12 @@ func (s *shrinker) try(p Plan) bool {
 		if !s.more() {
 			return false
 		}
+
 		r, ok := s.play(p)
 		if !ok {
 			return false
 		}
+
 		for _, v := range r.Violations {
 			for _, first := range s.best.Violations {
 				if v.Guarantee == first.Guarantee {
@@ -95,10 +100,12 @@ func smaller(a Action) []Action {
 	if chain, ok := a.(Chain); ok && len(chain) > 1 {
 		return []Action{chain[:len(chain)-1]}
 	}
+
 	w, ok := a.(Write)
 	if !ok || w.Rows <= 1 {
 		return nil
 	}
+
 	few := w
 	plain := w
 	few.Rows /= 2

@@ -14,6 +14,7 @@ func TestShrink(t *testing.T) {
 			Do: Write{Seed: uint64(i), Rows: 100, Keys: 1, Size: 1000},
 		}, Step{At: time.Duration(i), Do: MoveLeaders{}})
 	}
+
 	p.Steps[70].Do = Crash{}
 	p.Setup.Brokers = 3
 	broken := []Violation{{Guarantee: Delivered}}
@@ -32,6 +33,7 @@ func TestShrink(t *testing.T) {
 		}
 		return Result{Plan: p}, true
 	}
+
 	r := Shrink(Result{Plan: p, Violations: broken}, time.Minute, play)
 	if len(r.Plan.Steps) != 2 || r.Plan.Setup.Brokers != 1 {
 		t.Fatalf("left over:\n%s", r.Plan)

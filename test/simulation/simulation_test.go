@@ -87,12 +87,14 @@ func runOnce(t *testing.T, p Plan) (r Result, finished bool) {
 		defer func() { done <- r }() // also runs if the race detector aborts the test
 		r = play(t, p, &ticks, &bubble)
 	}()
+
 	for before, checks, blockedFor := int64(-1), 0, 0; ; checks++ {
 		select {
 		case r := <-done:
 			return r, true
 		case <-time.After(stallCheckInterval):
 		}
+
 		if now := ticks.Load(); now != before {
 			before = now
 			checks = 0
@@ -102,6 +104,7 @@ func runOnce(t *testing.T, p Plan) (r Result, finished bool) {
 		if checks%checksPerDump != 0 { // a stack dump is expensive
 			continue
 		}
+
 		buf := make([]byte, 16<<20)
 		stacks := buf[:runtime.Stack(buf, true)]
 		name := bubble.Load()
@@ -110,6 +113,7 @@ func runOnce(t *testing.T, p Plan) (r Result, finished bool) {
 			stopped.Add(1)
 			return Result{Plan: p}, false
 		}
+
 		blockedFor += checksPerDump
 		if runnable { // one dump proves nothing, because it omits the bubble of a goroutine that assists the garbage collector
 			blockedFor = 0

@@ -73,12 +73,14 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 		w.violate(NothingRuns, "walrelay slot recover: %v", err)
 		return
 	}
+
 	slots := setup.Slots(source)
 	slots.Failover = o.Replication.Failover
 	slots.Log = o.Log
 	var pending []outbox.EventID
 	var absent rowIDs
 	began := time.Now()
+
 	listed, err := handover.Recovery{
 		Slots: slots,
 		Compare: func(ctx context.Context, c handover.Candidates) (err error) {
@@ -93,6 +95,7 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 			return handover.Decision{Publish: []handover.IDs{absent}}, nil
 		},
 	}.Run(ctx)
+
 	w.log.add(fmt.Appendf(nil, "t=%.3fs walrelay slot recover ended after %d writes: %d rows, %v\n",
 		time.Since(bubbleStart).Seconds(), writes.Load(), listed, err))
 	if err == nil {
@@ -114,6 +117,7 @@ func (w *world) findAbsent(ctx context.Context, c handover.Candidates, name stri
 			onKafka[eventOf(r)] = true
 		}
 	}
+
 	var id string
 	var event [16]byte
 	var xid uint64

@@ -25,6 +25,7 @@ func lostWithKeep(exact bool, fault Action, more ...Step) Plan {
 		{At: 19 * time.Second, Do: Write{Seed: 4, Rows: 20, Keys: 4}},
 		{At: 40 * time.Second, Do: Write{Seed: 5, Rows: 20, Keys: 4}},
 	}, more...)}
+
 	p.Setup.After = checkpoint.Keep
 	p.Setup.Exact = exact
 	p.Setup.DeadLetters = true

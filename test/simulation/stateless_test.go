@@ -60,6 +60,7 @@ func TestSlotOfAKilledRelayLacksRows(t *testing.T) { // seed 1609873687
 			{At: s, Do: Kill{Relay: 0, Down: 2 * s}}, {At: 2 * s, Do: DropSlot{}}, {At: 2 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Slow, Late: 3 * s}},
 			{At: 4 * s, Do: Kill{Relay: 0, Down: 2 * s}}, {At: 8 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
 		}}
+
 		p.Setup.State = hasState
 		p.Setup.Sweep = 10 * s
 		if !hasState {

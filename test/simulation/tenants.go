@@ -57,6 +57,7 @@ func (t *tenant) run(ctx context.Context) {
 	running, stop := context.WithCancel(context.Background())
 	enforced := make(chan struct{})
 	go func() { t.EnforceAbort(running, ctx); close(enforced) }()
+
 	for ctx.Err() == nil {
 		t.session(ctx)
 		_ = t.Drain(ctx, ctx) // it returns no error
@@ -74,6 +75,7 @@ func (t *tenant) session(ctx context.Context) {
 	if err == nil {
 		err = t.Acquire(ctx, leader.New(conn.PgConn(), t.oid, shard.ID{}), func() {})
 	}
+
 	for err == nil {
 		err = t.publish(ctx)
 		if err == nil {
@@ -104,6 +106,7 @@ func (t *tenant) publish(ctx context.Context) error {
 		kafka.Release(e)
 		return nil
 	}
+
 	kafka.Hurry()
 	for {
 		if _, err := t.Await(ctx, delivery.Awaited{Acked: r.done}); err != nil {
@@ -145,6 +148,7 @@ func (w *world) lateTenants(p *process) (late []int) {
 	if p == nil || p.pool == nil {
 		return nil
 	}
+
 	for i, t := range p.pool.tenants {
 		stuck := slices.ContainsFunc(w.plan.Steps, func(s Step) bool {
 			a, ok := s.Do.(stuckTenant)

@@ -157,12 +157,14 @@ func (w *world) sampleSlot() {
 	now := time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	for i := range w.gaps {
 		if g := &w.gaps[i]; g.open && healthy && now.After(g.to) {
 			g.open = false
 			g.to = now
 		}
 	}
+
 	if c := w.candidate; slot.Streaming && c.walsender == slot.ActivePID && c.at.After(w.blocked) {
 		if now.Sub(c.at) < checkpointAge {
 			return
@@ -224,6 +226,7 @@ func (w *world) rollBack(replace func()) {
 	replace()
 	w.sampleKeep()
 	_, after := w.pg.LSN()
+
 	// A return to a moment within an earlier gap undoes the recovery from it, even if the slot was valid again by then.
 	disrupted := !w.slotHealthy() || w.inGap() || w.pg.HasOpenGap()
 	unrecorded := w.hasState() && !w.pg.HasSlotRecord()
@@ -234,6 +237,7 @@ func (w *world) rollBack(replace func()) {
 		w.marked.Store(false) // the operator's marks may be gone, and markedAfter would match a later state
 		w.markRolledBack(w.plan.Setup.After != checkpoint.Keep || w.plan.Setup.LeavesKeep || disrupted, unrecorded)
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if after < before {
@@ -251,6 +255,7 @@ func (w *world) markRolledBack(readsTable, unrecorded bool) {
 	for _, l := range w.pg.DeadLetters() {
 		waiting[l.EventID] = true
 	}
+
 	for _, e := range w.eventsOf(w.pg.Txns()) {
 		slot, exists := w.pg.Slot(w.slotOf(e.row))
 		passed := e.txn.End <= slot.ConfirmedFlushLSN

@@ -119,10 +119,12 @@ func (a Write) do(w *world) {
 		tx.Commit()
 		return
 	}
+
 	rows, poison := a.rows(w.plan.Setup)
 	if a.Poison == Refused {
 		w.refuse(rows[slices.IndexFunc(rows, func(r pgfake.Row) bool { return r.EventID == poison })])
 	}
+
 	w.registerRows(rows, poison, a.Poison)
 	w.refuseRun(rows, a.Run)
 	tx := w.pg.Begin()
@@ -139,6 +141,7 @@ func (a Write) do(w *world) {
 		})
 		return
 	}
+
 	tx.Insert(rows[half:]...)
 	switch a.How {
 	case Aborted:
@@ -159,6 +162,7 @@ func (a Write) begin(tx *pgfake.Tx, rows []pgfake.Row, s Setup) {
 	if a.Released {
 		tx.Savepoint()
 	}
+
 	tx.Insert(rows...)
 	tx.Release()
 	if a.RolledBack > 0 {
@@ -217,6 +221,7 @@ func (a Write) rows(s Setup) ([]pgfake.Row, outbox.EventID) {
 		if i%8 == 1 {
 			r.Headers = fmt.Appendf(nil, `{%q: %q}`, writerHeader, r.AggregateID)
 		}
+
 		switch at := rng.IntN(100); {
 		case at < a.Others:
 			r.Relation = "audit"
@@ -224,6 +229,7 @@ func (a Write) rows(s Setup) ([]pgfake.Row, outbox.EventID) {
 			r.PublishedAt = time.Now()
 		}
 	}
+
 	var poison outbox.EventID
 	if a.Poison != NoPoison && a.Rows > 0 {
 		r := &rows[rng.IntN(len(rows))]
@@ -235,6 +241,7 @@ func (a Write) rows(s Setup) ([]pgfake.Row, outbox.EventID) {
 	if s.Extended {
 		a.extend(rows, rng, s.Partitions)
 	}
+
 	for i := range rows {
 		r := &rows[i]
 		r.Message = s.Messages && r.Relation == "" && r.PublishedAt.IsZero() && rng.IntN(2) == 0

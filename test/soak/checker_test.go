@@ -40,6 +40,7 @@ func TestLedgerDetectsViolations(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			for offset, i := range c.consumed {
 				l.read(&kgo.Record{Offset: int64(offset), Key: []byte("k"), Value: []byte(c.value),
 					Headers: []kgo.RecordHeader{{Key: "event_id", Value: []byte(ids[i].String())}}})

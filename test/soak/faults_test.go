@@ -41,6 +41,7 @@ func (s *soak) switchover() error {
 	if err != nil {
 		return err
 	}
+
 	return s.await(standby.Name+" is promoted", func(ctx context.Context) error {
 		if standby.is(ctx, "primary") == nil { // a slow switchover outlasts its request
 			return nil
@@ -83,6 +84,7 @@ func (s *soak) restartRelay(sig syscall.Signal) error {
 			return err
 		}
 	}
+
 	err := s.restarted.Stop(sig, time.Minute)
 	if err == nil && sig == syscall.SIGTERM {
 		err = s.restarted.Err()
@@ -99,11 +101,13 @@ func (s *soak) awaitRecovery() error {
 			errs = append(errs, fmt.Errorf("%s exited unexpectedly: %v", p.name, p.Err()), p.start())
 		}
 	}
+
 	for i, b := range s.brokers {
 		if !b.Running() {
 			errs = append(errs, fmt.Errorf("broker %d exited unexpectedly", i+1), b.Start(s.t.Context()))
 		}
 	}
+
 	return errors.Join(append(errs,
 		s.await("Patroni is healthy", s.patroniHealthy),
 		s.await("all Kafka replicas are in sync", s.kafkaHealthy),

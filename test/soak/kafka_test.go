@@ -19,6 +19,7 @@ func (s *soak) startKafka() {
 	s.must(err)
 	s.brokers, err = kraft.NewCluster(s.t.Context(), install, brokerCount, kraft.SharedMachine())
 	s.must(err)
+
 	for i, b := range s.brokers {
 		s.seeds = append(s.seeds, b.Addr())
 		s.serverLogs = append(s.serverLogs, &serverLog{path: b.LogPath(), errors: kafkaError})
@@ -28,6 +29,7 @@ func (s *soak) startKafka() {
 			s.must(errors.Join(err, b.Close()))
 		})
 	}
+
 	s.admin = kadm.NewClient(s.kafkaClient())
 	s.must(s.await("all brokers have registered", s.kafkaHealthy))
 	s.log("Apache Kafka %s on %v", kraft.Version, s.seeds)
@@ -46,6 +48,7 @@ func (s *soak) kafkaHealthy(ctx context.Context) error {
 	if err == nil && len(meta.Brokers) < brokerCount {
 		err = fmt.Errorf("%d brokers are registered", len(meta.Brokers))
 	}
+
 	meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
 		if len(p.ISR) < brokerCount {
 			err = fmt.Errorf("%s/%d has the in-sync replicas %v", p.Topic, p.Partition, p.ISR)

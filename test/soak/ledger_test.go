@@ -73,6 +73,7 @@ func (l *ledger) read(r *kgo.Record) {
 	if r.Attrs.IsControl() {
 		return
 	}
+
 	id, _ := harness.EventIDOf(r)
 	position, _ := harness.HeaderOf(r, "position")
 	record := fmt.Sprintf("record %d/%d, event %s, key %s, producer %d/%d, position %q", r.Partition, r.Offset, id, r.Key, r.ProducerID, r.ProducerEpoch, position)
@@ -82,6 +83,7 @@ func (l *ledger) read(r *kgo.Record) {
 		l.violated("never written: " + record)
 		return
 	}
+
 	l.consumed = append(l.consumed, oracle.FromRecords([]*kgo.Record{r})...)
 	e.copies++
 	switch newest := l.newest[e.Key]; {
@@ -121,6 +123,7 @@ func (l *ledger) flowing(from, to int) error {
 			return fmt.Errorf("row %d, event %s, is not on Kafka", e.RowID, e.EventID)
 		}
 	}
+
 	if !slices.ContainsFunc(l.order[to:], func(e *event) bool { return e.copies > 0 }) {
 		return fmt.Errorf("none of %d new events is on Kafka", len(l.order)-to)
 	}
@@ -136,15 +139,18 @@ func (l *ledger) check(table []outbox.EventID) oracle.Result {
 	for _, id := range table {
 		l.events[id].committed = true
 	}
+
 	var committed []oracle.Committed
 	for _, e := range l.order {
 		if e.committed {
 			committed = append(committed, e.Committed)
 		}
 	}
+
 	if n := len(committed) - len(table); n > 0 {
 		l.violated(fmt.Sprintf("PostgreSQL lost %d acknowledged rows", n))
 	}
+
 	result := oracle.Check(committed, l.consumed)
 	for _, e := range result.Lost {
 		l.violated(fmt.Sprintf("lost: %+v", e))

@@ -37,6 +37,7 @@ func (s *soak) startPatroni() {
 	s.must(err)
 	dir, err := localdev.NewFolder("", "patroni")
 	s.must(err)
+
 	s.t.Cleanup(func() {
 		if s.t.Failed() {
 			s.log("PostgreSQL's data directories are kept in %s", dir.Path)
@@ -45,6 +46,7 @@ func (s *soak) startPatroni() {
 		}
 		s.must(dir.Remove())
 	})
+
 	s.must(account.Own(dir.Path))
 	addrs := s.freeAddrs(6)
 	client := "http://" + addrs[0]
@@ -52,6 +54,7 @@ func (s *soak) startPatroni() {
 	s.spawn(&process{name: "etcd", args: []string{"etcd", "--data-dir", filepath.Join(dir.Path, "etcd"), "--unsafe-no-fsync",
 		"--listen-client-urls", client, "--advertise-client-urls", client,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default=" + peer}})
+
 	for i := range s.nodes {
 		name := fmt.Sprint("patroni", i+1)
 		n := &node{Name: name, API: addrs[2+i], Addr: addrs[4+i], Etcd: addrs[0], Bin: s.postgres.Dir, Home: filepath.Join(dir.Path, name)}
@@ -91,10 +94,12 @@ func (n *node) halt(sig syscall.Signal) error {
 	if err := n.agent.Kill(); err != nil {
 		return err
 	}
+
 	text, err := os.ReadFile(filepath.Join(n.Home, "data", "postmaster.pid"))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	line, _, _ := strings.Cut(string(text), "\n")
 	pid, err := strconv.Atoi(line)
 	if err != nil || pid <= 0 {
@@ -141,6 +146,7 @@ func (s *soak) declareSlot(name string) {
 		if err != nil {
 			return err
 		}
+
 		found, err := query[int](ctx, s.databaseURL(name), "SELECT 1 FROM pg_replication_slots WHERE slot_name = current_database()")
 		if err == nil && len(found) == 0 {
 			err = errors.New("it does not exist yet")
@@ -163,6 +169,7 @@ func query[T any](ctx context.Context, url, sql string) ([]T, error) {
 		return nil, err
 	}
 	defer conn.Close(ctx)
+
 	rows, err := conn.Query(ctx, sql)
 	if err != nil {
 		return nil, err

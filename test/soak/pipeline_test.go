@@ -66,11 +66,13 @@ func (s *soak) createPipeline(serverURL, name, delivery string, settings ...stri
 	for _, p := range s.pipelines {
 		names = append(names, p.name)
 	}
+
 	s.env = append(s.env, "RELAY_PIPELINES="+strings.Join(names, ","))
 	prefix := "PIPELINE_" + strings.ToUpper(name) + "_"
 	for _, setting := range append(settings, "DATABASE_URL="+db.URL(), "RELAY_DELIVERY="+delivery, "REPLICATION_SLOT="+name, "ROUTER_TOPIC="+name) {
 		s.env = append(s.env, prefix+setting)
 	}
+
 	_, err = s.walrelay("migrate", "up", "--pipeline", name)
 	s.must(err)
 	script, err := s.walrelay("migrate", "role", "--pipeline", name, "--name", relayRole)
@@ -120,6 +122,7 @@ func (s *soak) awaitDelivery() error {
 		p.awaited, _ = p.ledger.counts()
 		checks = append(checks, func() error { return p.ledger.flowing(from, p.awaited) })
 	}
+
 	return s.await("events are delivered", func(context.Context) error {
 		for i, check := range checks {
 			if err := check(); err != nil {
@@ -139,6 +142,7 @@ func (s *soak) drained(ctx context.Context, p *pipeline) error {
 	if len(pending) > 0 {
 		return fmt.Errorf("%d rows are pending", len(pending))
 	}
+
 	ends, err := s.admin.ListEndOffsets(ctx, p.name)
 	ends.Each(func(end kadm.ListedOffset) {
 		if end.Err != nil || !p.ledger.reached(end.Partition, end.Offset) {
@@ -161,6 +165,7 @@ func (s *soak) verify(p *pipeline) error {
 	if err != nil {
 		return err
 	}
+
 	r := p.ledger.check(table)
 	s.log("%s: %d events, %d lost, %d out of order, %d duplicates, %d records of unacknowledged commits lost in a failover",
 		p.name, len(table), len(r.Lost), len(r.Swapped), r.Duplicates, len(r.Unexpected))
@@ -169,6 +174,7 @@ func (s *soak) verify(p *pipeline) error {
 	if err != nil {
 		return err
 	}
+
 	var got auditCounts
 	if err := json.Unmarshal(out, &got); err != nil {
 		return fmt.Errorf("parse the audit: %w", err)

@@ -67,12 +67,14 @@ func request(ctx context.Context, method, target, body string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	req.Close = true // an idle connection would count towards the relay's goroutines
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return nil, err
 	}
 	defer res.Body.Close()
+
 	text, err := io.ReadAll(res.Body)
 	if err == nil && res.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s %s: %s: %.200s", method, target, res.Status, text)

@@ -78,6 +78,7 @@ func (s *soak) verifyDoctor(after string) {
 	if json.Unmarshal(out, &report) != nil || len(report.Findings) == 0 {
 		s.violated("doctor after "+after, fmt.Sprint("no findings: ", err))
 	}
+
 	for _, f := range report.Findings {
 		if f.unexpected() {
 			s.violated("doctor after "+after, fmt.Sprintf("%+v", f))

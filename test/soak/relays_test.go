@@ -42,6 +42,7 @@ func (s *soak) streams(ctx context.Context, r *replica) (n int, err error) {
 		if err != nil {
 			return 0, err
 		}
+
 		var status struct {
 			Phase, Reason string
 			Ready         bool
@@ -49,6 +50,7 @@ func (s *soak) streams(ctx context.Context, r *replica) (n int, err error) {
 		if err := json.Unmarshal(text, &status); err != nil {
 			return 0, err
 		}
+
 		active := "streaming"
 		if strings.HasSuffix(p.name, "_polling") {
 			active = "polling"

@@ -36,6 +36,7 @@ func (s *soak) sampleResources() error {
 			return fmt.Errorf("sample resources: %w", err)
 		}
 	}
+
 	var parts []string
 	for _, r := range resources {
 		lowest := slices.Min(readings[r])
@@ -53,11 +54,13 @@ func (s *soak) readResources(readings map[resource][]float64) error {
 	if err != nil {
 		return err
 	}
+
 	s.save(fmt.Sprintf("sample%02d.metrics", len(s.samples[resources[0]])+1), metrics)
 	backends, err := query[int](ctx, s.databaseURL("postgres"), "SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'walrelay%'")
 	if err != nil {
 		return err
 	}
+
 	for _, r := range resources {
 		value := float64(len(backends))
 		if r.metric != "" {

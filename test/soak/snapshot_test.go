@@ -52,6 +52,7 @@ func (s *soak) createSnapshotPipelines() {
 		s.save("old_snapshot.log", text)
 		s.must(errors.Join(err, server.Close()))
 	})
+
 	for _, mode := range []string{"wal", "polling"} {
 		p := s.createPipeline(server.URL("postgres"), "old_snapshot_"+mode, "at-least-once", "RELAY_MODE="+mode)
 		p.db.Exec(s.t, "CREATE EXTENSION pg_stat_statements; "+harness.RequirePasswordSQL(relayRole))
@@ -81,6 +82,7 @@ func (s *soak) holdSnapshot(p *pipeline) (verify func()) {
 			fmt.Fprintf(breakdown, "%s\n%s\n\n", time.Now().Format(timeFormat), strings.Join(statements, "\n"))
 		}
 	})
+
 	return func() {
 		stop()
 		if _, err := conn.Exec(s.t.Context(), "COMMIT"); err != nil {
@@ -95,6 +97,7 @@ func (s *soak) verifyPages(p *pipeline, costs []float64) {
 		s.log("%s: pages per event NOT CHECKED, because the run is too short", p.name)
 		return
 	}
+
 	thirds, growing := pageTrend(costs)
 	s.save(p.name+".pages", fmt.Appendf(nil, "%.1f\n", costs))
 	s.log("%s: %.1f pages per event in the thirds of the run", p.name, thirds)

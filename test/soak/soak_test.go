@@ -78,6 +78,7 @@ func TestSoak(t *testing.T) {
 	if *evidence == "" {
 		t.Skip("run it with make soak")
 	}
+
 	s := newSoak(t)
 	pattern, err := regexp.Compile(*only)
 	s.must(err)
@@ -85,26 +86,31 @@ func TestSoak(t *testing.T) {
 	if len(selected) == 0 {
 		t.Fatalf("no fault matches %q", *only)
 	}
+
 	s.postgres = s.postgresBinaries()
 	s.startPatroni()
 	s.startKafka()
 	s.createPipelines()
 	s.createSnapshotPipelines()
+
 	var verifySnapshots []func()
 	for _, p := range s.underSnapshot {
 		verifySnapshots = append(verifySnapshots, s.holdSnapshot(p))
 	}
+
 	s.longLived = s.startRelay("relay1")
 	s.restarted = s.startRelay("relay2")
 	stopWriters := s.startLoad()
 	s.must(s.awaitRecovery())
 	s.verifyDoctor("the start")
 	s.verifyLogs("the start")
+
 	s.injectFaults(selected)
 	stopWriters()
 	for _, verify := range verifySnapshots {
 		verify()
 	}
+
 	for _, p := range s.pipelines {
 		s.report(p.name, s.verify(p))
 	}
@@ -125,6 +131,7 @@ func newSoak(t *testing.T) *soak {
 		}
 		s.log("soak %s; the evidence is in %s", result, *evidence)
 	})
+
 	for _, program := range []string{"patroni", "etcd"} {
 		out, err := exec.Command(program, "--version").Output()
 		if err != nil {
@@ -132,6 +139,7 @@ func newSoak(t *testing.T) *soak {
 		}
 		s.log("%s", regexp.MustCompile(".*").Find(out))
 	}
+
 	// Run a copy, so that a rebuild during the run cannot change the restarted relay.
 	program, err := os.ReadFile(fixture.Build(t))
 	s.must(err)
@@ -158,12 +166,14 @@ func (s *soak) injectFaults(selected []fault) {
 		s.report(f.name, s.awaitRecovery())
 		s.skipLogs()
 		s.verifyDoctor(f.name)
+
 		var events, records int
 		for _, p := range s.pipelines {
 			e, r := p.ledger.counts()
 			events = events + e
 			records = records + r
 		}
+
 		s.log("  finished in %.0f s; %d events written, %d records read", time.Since(began).Seconds(), events, records)
 		_ = timing.Sleep(ctx, min(*interval-time.Since(began), *duration-time.Since(start))) // the loop checks ctx
 		s.verifyLogs(f.name)
@@ -177,6 +187,7 @@ func (s *soak) await(what string, check func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(s.t.Context(), progressPeriod)
 		err := check(ctx)
 		cancel()
+
 		switch {
 		case err == nil:
 			return nil

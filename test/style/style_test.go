@@ -35,11 +35,13 @@ func check(t *testing.T, path string) error {
 	if err != nil {
 		return err
 	}
+
 	files := token.NewFileSet()
 	file, err := parser.ParseFile(files, path, source, parser.SkipObjectResolution)
 	if err != nil {
 		return err
 	}
+
 	tagged := map[int]bool{}
 	ast.Inspect(file, func(n ast.Node) bool {
 		var init ast.Stmt
@@ -55,12 +57,14 @@ func check(t *testing.T, path string) error {
 		case *ast.TypeSwitchStmt:
 			init = n.Init
 		}
+
 		assignment, ok := init.(*ast.AssignStmt)
 		if init != nil && (!ok || assignment.Tok != token.DEFINE) && !strings.HasSuffix(path, "_test.go") {
 			t.Errorf("%s: move the statement out of the if or switch header", files.Position(init.Pos()))
 		}
 		return true
 	})
+
 	for i, line := range strings.Split(string(source), "\n") {
 		if n := utf8.RuneCountInString(line); n > maxColumns && !tagged[i+1] {
 			t.Errorf("%s:%d: the line has %d columns, more than %d", path, i+1, n, maxColumns)

@@ -20,6 +20,7 @@ func TestAppendFunctions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := Read(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -27,6 +28,7 @@ func TestAppendFunctions(t *testing.T) {
 	if len(all) == 0 {
 		harness.Skip(t, "append functions on the outbox tables of libraries", "no tables in "+dir+"; set TABLES_DIR")
 	}
+
 	for _, table := range all {
 		if table.Refused == "" {
 			t.Run(table.Name, table.testAppend)
@@ -47,6 +49,7 @@ func (table *Table) testAppend(t *testing.T) {
 	if err != nil {
 		t.Fatalf("inspect --env: %v\n%s", err, stderr)
 	}
+
 	db.Exec(t, table.Schema)
 	broker := harness.FakeKafka(t, localdev.BrokerOptions{Partitions: 1})
 	environ := slices.Concat(settings, table.User, []string{"DATABASE_URL=" + db.URL(), "KAFKA_BROKERS=" + broker.Addr(),
@@ -60,19 +63,23 @@ func (table *Table) testAppend(t *testing.T) {
 		t.Log(refusal)
 		return
 	}
+
 	function := func(suffix string) string {
 		return db.Text(t, `SELECT DISTINCT format('%s.%I', pronamespace::regnamespace, proname) FROM pg_proc WHERE prosecdef AND proname LIKE '%`+suffix+`'`)
 	}
+
 	topic := "null"
 	if db.Text(t, `SELECT bool_or(prosrc LIKE '%topic is required%') FROM pg_proc`) == "t" {
 		topic = "'orders'"
 	}
+
 	relay := fixture.Command(t, environ, "run").Ready(t)
 	ids := []string{
 		db.Text(t, `SELECT `+function("_append")+`('order', '42', 'Created', '{"marker": 1}', topic => `+topic+`)`),
 		db.Text(t, `SELECT `+function("_append_many")+`(json_build_array(json_build_object('aggregate_type', 'order', 'aggregate_id', '42',
 			'event_type', 'Created', 'payload', '{"marker": 1}'::json, 'topic', `+topic+`)))`),
 	}
+
 	var got []string
 	for _, r := range consume(t, broker.Addr(), len(ids)) {
 		got = append(got, string(identity.Detect(r).Read(r).ID))
@@ -80,6 +87,7 @@ func (table *Table) testAppend(t *testing.T) {
 			t.Errorf("value %q lacks the payload", r.Value)
 		}
 	}
+
 	relay.Stop(t)
 	if !slices.Equal(got, ids) {
 		t.Errorf("published ids %q, want %q\n%s", got, ids, relay.Log())

@@ -49,6 +49,7 @@ func Read(dir string) ([]Table, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var all []Table
 	for _, file := range files {
 		t, err := read(strings.TrimSuffix(file, ".sql"))
@@ -73,10 +74,12 @@ func read(base string) (Table, error) {
 		}
 		texts[i] = string(text)
 	}
+
 	at := firstRow.FindStringIndex(texts[0])
 	if at == nil {
 		return t, fmt.Errorf("no line begins with INSERT")
 	}
+
 	t.Schema = texts[0][:at[0]]
 	t.Rows = texts[0][at[0]:]
 	for line := range strings.Lines(texts[1]) {
@@ -85,12 +88,14 @@ func read(base string) (Table, error) {
 			t.User = append(t.User, line)
 		}
 	}
+
 	for line := range strings.Lines(texts[2]) {
 		line = strings.TrimRight(line, "\r\n")
 		if reason, refused := strings.CutPrefix(line, "refuse "); refused {
 			t.Refused = reason
 			continue
 		}
+
 		r, err := parse(line)
 		if err != nil {
 			return t, err
@@ -105,6 +110,7 @@ func parse(line string) (Record, error) {
 	if len(fields) != 4 {
 		return Record{}, fmt.Errorf("%q has %d fields, want topic, key, value and headers", line, len(fields))
 	}
+
 	r := Record{Topic: fields[0], line: line}
 	for i, into := range []**string{&r.Key, &r.Value} {
 		value := fields[1+i]
@@ -119,6 +125,7 @@ func parse(line string) (Record, error) {
 			*into = &value
 		}
 	}
+
 	if fields[3] != "" {
 		r.Headers = strings.Split(fields[3], ";")
 	}

@@ -30,6 +30,7 @@ func TestTables(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := Read(dir)
 	if err != nil {
 		t.Fatal(err)
@@ -37,6 +38,7 @@ func TestTables(t *testing.T) {
 	if len(all) == 0 {
 		t.Fatalf("no .sql file in %s: check TABLES_DIR", dir)
 	}
+
 	server := harness.Postgres(t)
 	results := results{by: map[string][]string{}}
 	t.Run("all", func(t *testing.T) {
@@ -65,6 +67,7 @@ func (table *Table) test(t *testing.T, server *harness.Server, results *results)
 	if err != nil {
 		t.Fatalf("inspect --env: %v\n%s", err, output)
 	}
+
 	environ := append(settings, table.User...)
 	keeps := slices.Contains(table.User, "RELAY_AFTER_PUBLISH=keep")
 	line := []string{}
@@ -80,6 +83,7 @@ func (table *Table) test(t *testing.T, server *harness.Server, results *results)
 			case mode == "wal" && later:
 				want = table.Records
 			}
+
 			name := mode + ", rows that are there"
 			result := "FAILED"
 			if later {
@@ -105,6 +109,7 @@ func inspect(t *testing.T, db *harness.Database) (settings []string, stderr stri
 	cmd.Stdout = &out
 	cmd.Stderr = &problems
 	err = cmd.Run()
+
 	for line := range strings.Lines(out.String()) {
 		settings = append(settings, strings.TrimSuffix(line, "\n"))
 	}
@@ -118,21 +123,25 @@ func (table *Table) run(t *testing.T, server *harness.Server, environ []string, 
 	if !later {
 		db.Exec(t, table.Rows)
 	}
+
 	// Use a private broker because topic names collide, and one partition for a total order.
 	broker := harness.FakeKafka(t, localdev.BrokerOptions{Partitions: 1})
 	environ = append(environ, "DATABASE_URL="+db.URL(), "KAFKA_BROKERS="+broker.Addr(), "REPLICATION_SLOT="+db.Name, "HTTP_ADDR=127.0.0.1:0", "LOG_FORMAT=json")
 	if up := fixture.Command(t, environ, "migrate", "up"); up.Code(t) != 0 {
 		t.Fatalf("migrate up, with\n%s\n%s", strings.Join(environ, "\n"), up.Log())
 	}
+
 	relay := fixture.Command(t, withLeastPrivilege(t, db, environ), "run").Ready(t)
 	if later {
 		db.Exec(t, table.Rows)
 	}
+
 	got := consume(t, broker.Addr(), len(want))
 	relay.Stop(t)
 	if n := produced(t, broker.Addr()); n != len(want) {
 		t.Errorf("%d records are on Kafka, want %d", n, len(want))
 	}
+
 	for i, w := range want {
 		at := slices.IndexFunc(got, func(r *kgo.Record) bool { return r.Topic == w.Topic })
 		if at < 0 {
@@ -166,6 +175,7 @@ func (w *Record) differs(r *kgo.Record) string {
 	if fault := differ("value", w.Value, r.Value); fault != "" {
 		return fault
 	}
+
 	for _, header := range w.Headers {
 		if !slices.ContainsFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key+"="+string(h.Value) == header }) {
 			return fmt.Sprintf("no header %s: %s", header, list([]*kgo.Record{r}))
@@ -245,10 +255,12 @@ func (r *results) String() string {
 	var out strings.Builder
 	w := tabwriter.NewWriter(&out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "TABLE\tSTREAM, THERE\tCOME\tPOLLED, THERE\tCOME\t")
+
 	var names []string
 	for name := range r.by {
 		names = append(names, name)
 	}
+
 	slices.Sort(names)
 	for _, name := range names {
 		fmt.Fprintf(w, "%s\t%s\t\n", name, strings.Join(r.by[name], "\t"))

@@ -40,11 +40,13 @@ func (w *Worker) Run() error {
 		return err
 	}
 	defer conn.Close(ctx)
+
 	client, err := newClient()
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+
 	for stop.Err() == nil {
 		n := 0
 		err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) (err error) {
@@ -81,6 +83,7 @@ func (w *Worker) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int,
 	if err != nil {
 		return 0, err
 	}
+
 	events, err := pgx.CollectRows(rows, pgx.RowToStructByName[event])
 	if err != nil {
 		return 0, err
@@ -88,6 +91,7 @@ func (w *Worker) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int,
 	if len(events) == 0 {
 		return 0, nil
 	}
+
 	var ids []int64
 	var records []*kgo.Record
 	for _, e := range events {
@@ -99,6 +103,7 @@ func (w *Worker) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int,
 			Headers: []kgo.RecordHeader{{Key: "message-id", Value: []byte(e.Event)}},
 		})
 	}
+
 	if err := client.ProduceSync(ctx, records...).FirstErr(); err != nil {
 		return 0, fmt.Errorf("produce batch: %w", err)
 	}

@@ -48,10 +48,12 @@ func TestAllProblemsAreReportedByVariable(t *testing.T) {
 		"OUTBOX_COLUMN_KEY=customer",
 		"OUTBOX_TABLE=a.b.c",
 	})
+
 	var problems Problems
 	if !errors.As(err, &problems) {
 		t.Fatalf("got %v", err)
 	}
+
 	text := err.Error()
 	for _, want := range []string{
 		"DATABASE_URL cannot be read", "KAFKA_BROKERS is not set: ", `KAFKA_LINGER: "soon" is not a duration`,
@@ -65,6 +67,7 @@ func TestAllProblemsAreReportedByVariable(t *testing.T) {
 			t.Errorf("not reported: %s", want)
 		}
 	}
+
 	if lines := strings.Count(text, "\n") + 1; lines != 15 || len(problems) != 15 {
 		t.Errorf("%d lines, %d problems for 15 mistakes:\n%s", lines, len(problems), text)
 	}
@@ -91,6 +94,7 @@ func TestLibpqVariables(t *testing.T) {
 	if err != nil || cfg.Database.Redacted() != "postgres://relay@db.internal:5432/shop" {
 		t.Errorf("%s, %v", cfg.Database.Redacted(), err)
 	}
+
 	t.Setenv("PGSSLMODE", "hunter22")
 	if _, _, err := Load([]string{"KAFKA_BROKERS=k:9092", "PGHOST=db.internal"}); err == nil || strings.Contains(err.Error(), "hunter22") {
 		t.Errorf("unreadable: %v", err)
@@ -111,6 +115,7 @@ func TestUnknownVariables(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var output []string
 	for _, w := range warnings {
 		name, _, _ := strings.Cut(w, " ")
@@ -119,6 +124,7 @@ func TestUnknownVariables(t *testing.T) {
 	if want := []string{"KAFKA_HEAP_OPTS", "KAFKA_HOME", "OUTBOX_DB", "RELAY_ENV"}; !slices.Equal(output, want) {
 		t.Errorf("warnings about %q, want %q", output, want)
 	}
+
 	for typo, want := range map[string]string{
 		"KAFKA_BROKER": "KAFKA_BROKERS", "OUTBOX_TABEL": "OUTBOX_TABLE", "DATABASE_URI": "DATABASE_URL", "LOG_LEVLE": "LOG_LEVEL",
 		"DATABASE_URL_FIL": "DATABASE_URL_FILE", "relay_mode": "RELAY_MODE",
@@ -127,6 +133,7 @@ func TestUnknownVariables(t *testing.T) {
 			t.Errorf("%s: %v", typo, err)
 		}
 	}
+
 	if _, warnings, err := Load(minimalEnv("KAKFA_CLIENT_ID=x", "SMTP_ADDR=x")); err != nil ||
 		len(warnings) != 1 || !strings.Contains(warnings[0], "KAFKA_CLIENT_ID") {
 		t.Errorf("misspelt prefix: %q, %v", warnings, err)
@@ -190,6 +197,7 @@ func TestSecretsFromFiles(t *testing.T) {
 	if err := os.WriteFile(path, []byte("postgres://relay@db/fromfile\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	cfg, _, err := Load([]string{"DATABASE_URL_FILE=" + path, "KAFKA_BROKERS=k:9092"})
 	if err != nil || cfg.Database.URL != "postgres://relay@db/fromfile" {
 		t.Errorf("%q, %v", cfg.Database.URL, err)
@@ -249,6 +257,7 @@ func TestSettingsAreComplete(t *testing.T) {
 		if seen[s.Name] {
 			t.Errorf("%s is defined twice", s.Name)
 		}
+
 		seen[s.Name] = true
 		if s.Required {
 			required++
@@ -272,11 +281,13 @@ func TestSettingsDocIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	before, rest, found := strings.Cut(string(content), begin)
 	old, after, closed := strings.Cut(rest, end)
 	if !found || !closed {
 		t.Fatalf("%s lacks %q or %q", path, begin, end)
 	}
+
 	switch {
 	case old == markdown():
 	case *update:

@@ -13,6 +13,7 @@ func TestDefaultOptionsMatchTheCommand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	got, want := relay.DefaultOptions(), cfg.RelayOptions()
 	got.Database = want.Database
 	got.Kafka.Brokers = want.Kafka.Brokers

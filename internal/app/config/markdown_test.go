@@ -28,6 +28,7 @@ func markdown() string {
 		if rows[heading] == "" {
 			headings = append(headings, heading)
 		}
+
 		name := "`" + s.Name + "`"
 		def := "`" + s.Default + "`"
 		switch {
@@ -36,11 +37,13 @@ func markdown() string {
 		case s.Default == "":
 			def = ""
 		}
+
 		if s.Secret {
 			name += ", `" + s.Name + "_FILE`"
 		}
 		rows[heading] += fmt.Sprintf("| %s | %s | %s |\n", name, def, markdownText.Replace(doc))
 	}
+
 	var tables []string
 	for _, heading := range headings {
 		tables = append(tables, "## "+heading+"\n\n| variable | default | meaning |\n|---|---|---|\n"+rows[heading])

@@ -90,6 +90,7 @@ func TestWindowsFileEncodings(t *testing.T) {
 	for _, c := range url + "\r\n" {
 		utf16 += string([]byte{byte(c), 0})
 	}
+
 	for _, content := range []string{url + "\r\n", "\xef\xbb\xbf" + url, "\"" + url + "\" \n\n", utf16} {
 		path := filepath.Join(t.TempDir(), "url")
 		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {

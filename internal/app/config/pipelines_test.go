@@ -17,17 +17,20 @@ func TestPipelinesInheritAndOverride(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("postgres://u@db/billing"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	all, warnings, err := LoadAll(pipelineEnviron(`RELAY_PIPELINES=A,b,a-relay RELAY_MODE=wal PIPELINE_ID=7
 		PIPELINE_A_RELAY_MODE=polling PIPELINE_A_RELAY_RELAY_MODE= PIPELINE_C_RELAY_MODE=wal
 		PIPELINE_A_RELAY_DATABASE_URL_FILE=` + secret))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for _, p := range all {
 		c := p.Config
 		got = append(got, fmt.Sprintf("%s %s %s %s %v", p.Name, c.Database.Redacted(), c.Outbox.Table, c.Relay.Mode, c.Relay.MemoryLimit))
 	}
+
 	want := []string{
 		"a postgres://u@db:5432/shop public.outbox polling 96MiB",
 		"b postgres://u@db:5432/shop events wal 96MiB",

@@ -18,12 +18,14 @@ func TestNoSettingLeaksAPassword(t *testing.T) {
 			values = append(values, "XYZZYPLUGH", "postgres://u:XYZZY@PLUGH@h:port/shop",
 				"postgres://u:XYZZY@h/shop?sslmode=PLUGH", "XYZZY PLUGH=XYZZY", "\"XYZZY\nPLUGH\"")
 		}
+
 		for _, name := range names {
 			for _, value := range values {
 				environ := []string{"KAFKA_BROKERS=k:9092", "DATABASE_URL=postgres://u:XYZZYPLUGH@h/shop", "KAFKA_TLS=true", name + "=" + value}
 				if name == "DATABASE_URL_FILE" {
 					environ[1] = ""
 				}
+
 				cfg, warnings, err := Load(environ)
 				output := fmt.Sprint(err, warnings, cfg.Database.Redacted(), cfg.Kafka.SASL.Password, cfg.Kafka.SASL.OAuth.Token)
 				if err == nil {

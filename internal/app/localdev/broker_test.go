@@ -15,6 +15,7 @@ func TestBrokerRestartKeepsRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	client, err := kgo.NewClient(kgo.SeedBrokers(first.Addr()), kgo.AllowAutoTopicCreation(), kgo.ConsumeTopics("orders"))
@@ -35,6 +36,7 @@ func TestBrokerRestartKeepsRecords(t *testing.T) {
 	if second.Addr() != first.Addr() {
 		t.Fatalf("restarted on %s, want %s", second.Addr(), first.Addr())
 	}
+
 	for ctx.Err() == nil {
 		fetches := client.PollFetches(ctx)
 		for _, r := range fetches.Records() {

@@ -33,6 +33,7 @@ func TestOrphanedFoldersAreRemoved(t *testing.T) {
 		}
 		return f
 	}
+
 	living := folder()
 	dead := folder()
 	kept := folder()
@@ -51,6 +52,7 @@ func TestOrphanedFoldersAreRemoved(t *testing.T) {
 	if exists(dead.Path) {
 		t.Error("the dead process's folder is still there")
 	}
+
 	for _, f := range []*Folder{living, last, last} {
 		if err := f.Remove(); err != nil || exists(f.Path) {
 			t.Errorf("Remove: %v", err)
@@ -64,6 +66,7 @@ func TestCanceledStartLeavesNoFiles(t *testing.T) {
 	parent := publicTempDir(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	watching := make(chan struct{})
 	go func() {
 		defer close(watching)
@@ -77,6 +80,7 @@ func TestCanceledStartLeavesNoFiles(t *testing.T) {
 	if _, err := New(ctx, Options{Binaries: binaries, Parent: parent}); err == nil {
 		t.Error("started")
 	}
+
 	cancel()
 	left, err := os.ReadDir(parent)
 	if err != nil || len(left) != 0 {

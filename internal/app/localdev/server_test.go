@@ -21,6 +21,7 @@ func anyServer(t *testing.T, opts Options) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Logf("%s started in %s", binaries, time.Since(begin).Round(time.Millisecond))
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
@@ -35,6 +36,7 @@ func anyBinaries(t *testing.T) Binaries {
 	if testing.Short() {
 		t.Skip("starts a server: not with -short")
 	}
+
 	cfg := Config{Bin: os.Getenv("PG_BIN"), Repository: os.Getenv("PG_REPOSITORY"), Cache: os.Getenv("WALRELAY_CACHE")}
 	binaries, err := Find(t.Context(), cfg, 0)
 	if errors.Is(err, ErrNotFound) && os.Getenv("HARNESS_FETCH") != "" {
@@ -53,11 +55,13 @@ func query(t *testing.T, url, sql string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
+
 	conn, err := pgx.Connect(ctx, url)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close(ctx)
+
 	var got string
 	if err := conn.QueryRow(ctx, sql).Scan(&got); err != nil {
 		t.Fatalf("%s: %v", sql, err)
@@ -69,6 +73,7 @@ func run(t *testing.T, url, sql string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
+
 	conn, err := pgx.Connect(ctx, url)
 	if err != nil {
 		t.Fatal(err)
@@ -98,6 +103,7 @@ func TestServerRestart(t *testing.T) {
 	s := anyServer(t, Options{})
 	url := s.URL("postgres")
 	run(t, url, "CREATE TABLE kept (n int)")
+
 	for i, stop := range []func() error{
 		func() error { return s.Restart(t.Context(), Fast) },
 		func() error { return s.Restart(t.Context(), Immediate) },
@@ -116,6 +122,7 @@ func TestServerRestart(t *testing.T) {
 		}
 		t.Logf("restart %d took %s", i, time.Since(begin).Round(time.Millisecond))
 	}
+
 	if got := query(t, url, "SELECT count(*)::text FROM kept"); got != "4" {
 		t.Errorf("%s rows, want 4", got)
 	}
@@ -132,6 +139,7 @@ func TestStopIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close(context.Background())
+
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	err = s.Stop(ctx, Smart)
@@ -173,6 +181,7 @@ func TestStartErrorIncludesServerLog(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "nonsense") {
 		t.Errorf("New returned %v", err)
 	}
+
 	t.Logf("failed after %s", time.Since(begin).Round(time.Millisecond))
 	left, err := os.ReadDir(parent)
 	if err != nil || len(left) != 0 {

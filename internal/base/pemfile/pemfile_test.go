@@ -23,6 +23,7 @@ func newPair(t *testing.T) (cert, key string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	certDER, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, &private.PublicKey, private)
 	if err != nil {
 		t.Fatal(err)
@@ -44,6 +45,7 @@ func saved(t *testing.T, setting, content string) File {
 	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	f, err := Read(setting, path)
 	if err != nil {
 		t.Fatal(err)
@@ -58,6 +60,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	keyPEM := armor("PRIVATE KEY", key)
 	want := x509.NewCertPool()
 	want.AppendCertsFromPEM([]byte(chainPEM))
+
 	check := func(name, chain, key string) {
 		t.Helper()
 		if pool, err := saved(t, "CA", chain).Pool(); err != nil || !pool.Equal(want) {
@@ -68,6 +71,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 			t.Errorf("%s: the chain has %d certificates: %v", name, len(pair.Certificate), err)
 		}
 	}
+
 	replace := func(from, to string) func(string) string { return strings.NewReplacer(from, to).Replace }
 	utf16 := func(order unicode.Endianness, mark unicode.BOMPolicy) func(string) string {
 		return func(text string) string {
@@ -75,6 +79,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 			return encoded
 		}
 	}
+
 	for name, save := range map[string]func(string) string{
 		"unchanged":             strings.Clone,
 		"byte-order marks":      replace("-----BEGIN", "\uFEFF-----BEGIN"),

@@ -32,6 +32,7 @@ func TestSecretIsReloaded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	s := NewSecret("first", path)
 	f := NewSecretFile(s, "KAFKA_SASL_PASSWORD", slog.New(slog.NewTextHandler(&log, nil)))
 	expect := func(want string, warnings int) {
@@ -42,6 +43,7 @@ func TestSecretIsReloaded(t *testing.T) {
 	}
 	expect("first", 1) // the file is missing
 	expect("first", 1)
+
 	write("second\r\n")
 	expect("second", 1)
 	write("")

@@ -23,10 +23,12 @@ func TestKDC(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a KDC")
 	}
+
 	kdc := harness.NewKDC(t)
 	if kdc == nil {
 		return
 	}
+
 	kdc.Admin(t, "addprinc", "-randkey", "kafka/a.kafka.test")
 	t.Run("outdated keytab", func(t *testing.T) { testOutdatedKeytab(t, kdc) })
 	t.Run("order", func(t *testing.T) { testKDCOrder(t, kdc) })
@@ -39,6 +41,7 @@ func testOutdatedKeytab(t *testing.T, kdc *harness.KDC) {
 	kdc.Admin(t, "addpol", "-maxfailure", "2", "strict")
 	cfg := KerberosConfig{KeytabFile: newPrincipal(t, kdc, "rotated", "-policy", "strict"), ConfigFile: kdc.Config}
 	expectTicket(t, cfg, harness.Realm)
+
 	renewed := kdc.Keytab(t, "rotated")
 	var producers sync.WaitGroup
 	for range 8 {
@@ -47,6 +50,7 @@ func testOutdatedKeytab(t *testing.T, kdc *harness.KDC) {
 			expectRefusal(t, cfg, "the keytab does not have the current key")
 		})
 	}
+
 	producers.Wait()
 	if err := os.Rename(renewed, cfg.KeytabFile); err != nil {
 		t.Fatal(err)
@@ -63,6 +67,7 @@ func testKDCOrder(t *testing.T, kdc *harness.KDC) {
 	later := newKDCProxy(t, kdc, 0)
 	cfg := KerberosConfig{KeytabFile: newPrincipal(t, kdc, "ordered")}
 	cfg.ConfigFile = writeIn(t, t.TempDir(), "krb5.conf", realmSection(harness.Realm, first.addr, second.addr, later.addr, later.addr))
+
 	expectRequests := func(want string) {
 		t.Helper()
 		if got := fmt.Sprint(first.requests.Swap(0), second.requests.Swap(0), later.requests.Swap(0)); got != want {
@@ -105,6 +110,7 @@ func testTrustedRealm(t *testing.T, brokers *harness.KDC) {
 	for _, kdc := range []*harness.KDC{brokers, users} {
 		kdc.Admin(t, "addprinc", "-pw", "shared", "krbtgt/"+harness.Realm+"@"+realm)
 	}
+
 	stopped := newKDCProxy(t, brokers, 0)
 	later := newKDCProxy(t, brokers, 0)
 	stopped.down.Store(true)
@@ -113,6 +119,7 @@ func testTrustedRealm(t *testing.T, brokers *harness.KDC) {
 	with := func(settings string) KerberosConfig {
 		return KerberosConfig{KeytabFile: keytab, ConfigFile: writeIn(t, t.TempDir(), "krb5.conf", realms+settings)}
 	}
+
 	const byDefault, byDomain = "[libdefaults]\ndefault_realm = ", "\n[domain_realm]\n"
 	expectRefusal(t, with(""), "does not know the service kafka/a.kafka.test")
 	expectTicket(t, with(byDefault+harness.Realm), harness.Realm)
@@ -131,6 +138,7 @@ func testTrustedRealm(t *testing.T, brokers *harness.KDC) {
 			t.Errorf("%q: got a ticket of %q, want %s: %v", c.settings, got, c.want, err)
 		}
 	}
+
 	if n := later.requests.Load(); n != 0 {
 		t.Errorf("the last KDC of the brokers' realm got %d requests", n)
 	}
@@ -153,6 +161,7 @@ func ticketRealm(t *testing.T, cfg KerberosConfig) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	_, message, err := mechanism.Authenticate(t.Context(), "a.kafka.test:9092")
 	if err != nil {
 		return "", err
@@ -192,15 +201,18 @@ func newKDCProxy(t *testing.T, kdc *harness.KDC, keyVersion int) *kdcProxy {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := &kdcProxy{addr: listener.Addr().String()}
 	var serving sync.WaitGroup
 	t.Cleanup(func() { listener.Close(); serving.Wait() })
+
 	serving.Go(func() {
 		for {
 			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
+
 			p.requests.Add(1)
 			if !p.down.Load() {
 				if err := forwardToKDC(conn, kdc.Addr, keyVersion); err != nil {
@@ -219,11 +231,13 @@ func forwardToKDC(client net.Conn, addr string, keyVersion int) error {
 		return err
 	}
 	defer server.Close()
+
 	for _, way := range [][2]net.Conn{{client, server}, {server, client}} {
 		var size uint32
 		if err := binary.Read(way[0], binary.BigEndian, &size); err != nil {
 			return err
 		}
+
 		message := make([]byte, size)
 		if _, err := io.ReadFull(way[0], message); err != nil {
 			return err

@@ -43,6 +43,7 @@ func TestKeytab(t *testing.T) {
 		}
 		return writeIn(t, dir, name, string(encoded)), string(encoded)
 	}
+
 	weak, _ := save("weak", "relay/app", 1, etypeID.RC4_HMAC)
 	save("old", "relay/app", 1, etypeID.AES256_CTS_HMAC_SHA1_96)
 	one, content := save("one", "relay/app", 2, etypeID.AES128_CTS_HMAC_SHA1_96)
@@ -76,6 +77,7 @@ func TestKrb5Config(t *testing.T) {
 	included := t.TempDir()
 	writeIn(t, included, "shop.conf", "[realms]\nSHOP.TEST = {\n kdc = [::1]\n}\n")
 	writeIn(t, included, "shop.conf.old", "[realms]\nSHOP.TEST = {\n kdc = old\n}\n")
+
 	path := writeIn(t, dir, "krb5.conf", strings.ReplaceAll("\uFEFFincludedir "+included+`
 includedir `+dir+`/missing
 include `+dir+`/krb5.conf
@@ -94,6 +96,7 @@ include `+dir+`/krb5.conf
 [domain_realm]
 	.Kafka.test = KAFKA.TEST
 `, "\n", "\r\n"))
+
 	cfg, err := readKrb5Config(path, "SHOP.TEST")
 	if err != nil {
 		t.Fatal(err)
@@ -104,6 +107,7 @@ include `+dir+`/krb5.conf
 	if realm := hostRealm(cfg, "a.kafka.test"); realm != "KAFKA.TEST" {
 		t.Errorf("the broker is in the realm %q", realm)
 	}
+
 	for paths, want := range map[string]string{path: "lists no KDC for the realm OTHER.TEST", dir + "/missing": "KRB5_CONFIG: the file cannot be read"} {
 		if _, err := readKrb5Config(paths, "OTHER.TEST"); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
@@ -131,6 +135,7 @@ func TestLoginsAfterAFailure(t *testing.T) {
 					t.Errorf("%s: got %v", cause, err)
 				}
 			}
+
 			if got := fmt.Sprint(attempts); got != want {
 				t.Errorf("%s: logins after %s, want %s", cause, got, want)
 			}
@@ -144,6 +149,7 @@ func TestLoginsDoNotQueue(t *testing.T) {
 		var history loginHistory
 		var connections sync.WaitGroup
 		began := time.Now()
+
 		for range 10 {
 			connections.Go(func() {
 				loggedIn := false
@@ -157,6 +163,7 @@ func TestLoginsDoNotQueue(t *testing.T) {
 				}
 			})
 		}
+
 		connections.Wait()
 		if took := time.Since(began); took != 2*time.Second {
 			t.Errorf("the logins took %s, want 2s", took)

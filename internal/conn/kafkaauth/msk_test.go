@@ -36,16 +36,19 @@ func verify(payload, host, region string, secrets map[string]string) (accessKey 
 	if sent["version"] != "2020_10_22" || sent["action"] != "kafka-cluster:Connect" || sent["host"] != host || sent["user-agent"] != "walrelay" {
 		return "", fmt.Errorf("payload %v", sent)
 	}
+
 	at, err := time.Parse("20060102T150405Z", sent["x-amz-date"])
 	if err != nil || time.Since(at).Abs() > time.Minute {
 		return "", fmt.Errorf("signed at %q", sent["x-amz-date"])
 	}
+
 	accessKey, _, _ = strings.Cut(sent["x-amz-credential"], "/")
 	query := url.Values{"Action": {sent["action"]}, "X-Amz-Expires": {sent["x-amz-expires"]}}
 	req, err := http.NewRequest(http.MethodGet, "kafka://"+host+"/?"+query.Encode(), nil)
 	if err != nil {
 		return "", err
 	}
+
 	const nothing = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855" // SHA-256 of an empty body
 	signed, _, err := signer.NewSigner().PresignHTTP(req.Context(),
 		aws.Credentials{AccessKeyID: accessKey, SecretAccessKey: secrets[accessKey], SessionToken: sent["x-amz-security-token"]},
@@ -53,6 +56,7 @@ func verify(payload, host, region string, secrets map[string]string) (accessKey 
 	if err != nil {
 		return "", err
 	}
+
 	u, err := url.Parse(signed)
 	if err != nil {
 		return "", err
@@ -71,6 +75,7 @@ func isolate(t *testing.T) {
 			os.Unsetenv(name)
 		}
 	}
+
 	nowhere := filepath.Join(t.TempDir(), "none")
 	t.Setenv("AWS_CONFIG_FILE", nowhere)
 	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", nowhere)
@@ -103,6 +108,7 @@ func TestMSKCredentialChain(t *testing.T) {
 			if err := os.WriteFile(path, []byte("a-service-account"), 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			sts := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if r.FormValue("Action") != "AssumeRoleWithWebIdentity" || r.FormValue("WebIdentityToken") != "a-service-account" ||
 					r.FormValue("RoleArn") != "arn:aws:iam::1:role/relay" {
@@ -113,6 +119,7 @@ func TestMSKCredentialChain(t *testing.T) {
 					`</AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, expires)
 			}))
 			t.Cleanup(sts.Close)
+
 			t.Setenv("AWS_REGION", mskRegion)
 			t.Setenv("AWS_ROLE_ARN", "arn:aws:iam::1:role/relay")
 			t.Setenv("AWS_WEB_IDENTITY_TOKEN_FILE", path)
@@ -183,6 +190,7 @@ func TestMSKAuthentication(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cluster.Close()
+
 	var logins atomic.Int64
 	cluster.ControlKey(int16(kmsg.SASLHandshake), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		cluster.KeepControl()
@@ -192,6 +200,7 @@ func TestMSKAuthentication(t *testing.T) {
 		}
 		return resp, nil, true
 	})
+
 	cluster.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		cluster.KeepControl()
 		resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
@@ -201,6 +210,7 @@ func TestMSKAuthentication(t *testing.T) {
 			resp.ErrorCode = kerr.SaslAuthenticationFailed.Code
 			return resp, nil, true
 		}
+
 		logins.Add(1)
 		resp.SASLAuthBytes = []byte(`{"version":"2020_10_22","request-id":"1"}`)
 		return resp, nil, true
@@ -211,6 +221,7 @@ func TestMSKAuthentication(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.RecordDeliveryTimeout(time.Minute))...)
 	if err != nil {
 		t.Fatal(err)

@@ -26,11 +26,13 @@ func newEndpoint(t *testing.T) *endpoint {
 	e := &endpoint{}
 	e.status.Store(http.StatusOK)
 	e.lifetime.Store(3600)
+
 	e.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		n := e.asked.Add(1)
 		if err := r.ParseForm(); err != nil {
 			t.Error(err)
 		}
+
 		e.form.Store(r)
 		w.Header().Set("Content-Type", "application/json")
 		if status := int(e.status.Load()); status != http.StatusOK {
@@ -38,6 +40,7 @@ func newEndpoint(t *testing.T) *endpoint {
 			fmt.Fprint(w, `{"error":"invalid_client","error_description":"hunter22"}`)
 			return
 		}
+
 		expires := ""
 		if s := e.lifetime.Load(); s > 0 {
 			expires = fmt.Sprintf(`,"expires_in":%d`, s)
@@ -65,6 +68,7 @@ func TestTokenIsCachedAndSent(t *testing.T) {
 			t.Errorf("sent %q, want %q", message, want)
 		}
 	}
+
 	form := e.form.Load()
 	if user, secret, _ := form.BasicAuth(); user != "relay" || secret != "hunter22" {
 		t.Errorf("asked as %q with %q", user, secret)
@@ -90,18 +94,21 @@ func TestTokenIsRenewed(t *testing.T) {
 	if left := time.Until(source.mu.renew); left > 30*time.Minute || left < 29*time.Minute {
 		t.Errorf("an hour's token is renewed after %v", left)
 	}
+
 	source.mu.renew = time.Now() // half an hour later
 	e.status.Store(http.StatusServiceUnavailable)
 	expect("token-1")
 	if !strings.Contains(log.String(), "the last one is used until it expires") {
 		t.Errorf("log: %s", log.String())
 	}
+
 	e.status.Store(http.StatusOK)
 	expect("token-3")
 	source.mu.renew = time.Now()
 	source.mu.last.Expiry = time.Now()
 	e.status.Store(http.StatusServiceUnavailable)
 	expect("")
+
 	e.status.Store(http.StatusOK)
 	e.lifetime.Store(0) // a token without an expiry is not cached
 	expect("token-5")
@@ -123,6 +130,7 @@ func TestTokenEndpointThatFails(t *testing.T) {
 			t.Errorf("%d: %v", status, err)
 		}
 	}
+
 	e.Close()
 	_, err := authenticate(t, m, "kafka:9093")
 	if _, ok := errors.AsType[*tokenError](err); !ok || IsFailure(err) {

@@ -29,6 +29,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	authority := harness.NewAuthority(t, "tests")
 	dir := t.TempDir()
 	cfg := TLSConfig{Enabled: true, CAFile: filepath.Join(dir, "ca"), CertFile: filepath.Join(dir, "cert"), KeyFile: filepath.Join(dir, "key")}
+
 	put := func(from, to string) {
 		t.Helper()
 		content, err := os.ReadFile(from)
@@ -39,6 +40,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	first := authority.Issue(t, "first", time.Now().Add(time.Hour))
 	second := authority.Issue(t, "second", time.Now().Add(time.Hour))
 	expired := authority.Issue(t, "expired", time.Now().Add(-time.Minute))
@@ -50,6 +52,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	clock := time.Now()
 	c.now = func() time.Time { clock = clock.Add(time.Second); return clock }
 	expect := func(name string, warnings, changes int) {
@@ -64,6 +67,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 		}
 	}
 	expect("first", 0, 0)
+
 	put(expired.CertFile, cfg.CertFile)
 	expect("first", 1, 0) // certificate and key do not match
 	put(expired.KeyFile, cfg.KeyFile)
@@ -72,6 +76,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect("first", 3, 0)
+
 	put(second.CertFile, cfg.CertFile)
 	put(second.KeyFile, cfg.KeyFile)
 	expect("second", 3, 1)

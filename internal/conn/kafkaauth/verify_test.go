@@ -19,14 +19,17 @@ func handshake(t *testing.T, cfg TLSConfig, server harness.Certificate) error {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client, err := NewCertificates(cfg, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{pair}})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var group errgroup.Group
 	group.Go(func() error {
 		conn, err := listener.Accept()
@@ -36,6 +39,7 @@ func handshake(t *testing.T, cfg TLSConfig, server harness.Certificate) error {
 		defer conn.Close()
 		return conn.(*tls.Conn).Handshake()
 	})
+
 	conn, err := client.dial(t.Context(), "tcp", listener.Addr().String())
 	listener.Close()
 	_ = group.Wait() // only the client's verdict matters

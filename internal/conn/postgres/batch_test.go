@@ -48,6 +48,7 @@ func TestErrorInBatchBelongsToItsQuery(t *testing.T) {
 					queries[i] = b.Query(t.Context(), "SELECT $1::int", i)
 				}
 			}
+
 			for i, q := range queries {
 				got := -1
 				if err := q.Scan(&got); i == failing && !postgres.HasCode(err, code) || i != failing && (err != nil || got != i) {
@@ -67,6 +68,7 @@ func TestBatchHoldsNoLockWhileItWaits(t *testing.T) {
 	if _, err := migration.Exec(t.Context(), "BEGIN; LOCK TABLE b"); err != nil {
 		t.Fatal(err)
 	}
+
 	b := &postgres.Batch{Conn: conn, Combine: true}
 	free := b.Query(t.Context(), "SELECT count(*) FROM a")
 	locked := b.Query(t.Context(), "SELECT count(*) FROM b")

@@ -20,6 +20,7 @@ func TestClockSkew(t *testing.T) {
 				time.Sleep(10 * time.Millisecond)
 				c.Observe(slog.New(slog.NewTextHandler(&log, nil)), before, time.Now().Add(-5*time.Millisecond-ahead), time.Now())
 			}
+
 			commit := time.Now().Add(-ahead)
 			time.Sleep(time.Second)
 			if got := c.Since(commit); (got - time.Second).Abs() > 10*time.Millisecond {
@@ -28,6 +29,7 @@ func TestClockSkew(t *testing.T) {
 			if got := c.Since(commit.Add(time.Hour)); got != 0 {
 				t.Errorf("%v ahead: age of a future commit = %v, want 0", ahead, got)
 			}
+
 			want := 0
 			if ahead.Abs() >= skewWarning {
 				want = 1

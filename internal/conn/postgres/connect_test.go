@@ -13,6 +13,7 @@ func TestPinnedSettingsAreSentOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range pinned {
 		var sent []string
 		for k, v := range cfg.RuntimeParams {
@@ -24,6 +25,7 @@ func TestPinnedSettingsAreSentOnce(t *testing.T) {
 			t.Errorf("%s is sent as %q, want %q", name, sent, want)
 		}
 	}
+
 	if cfg.RuntimeParams["search_path"] != "a" {
 		t.Error("a parameter that is not pinned is lost")
 	}

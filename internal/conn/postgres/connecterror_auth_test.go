@@ -17,6 +17,7 @@ func serveReplies(t *testing.T, replies ...pgproto3.BackendMessage) int {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var group sync.WaitGroup
 	group.Go(func() {
 		for _, reply := range replies {
@@ -45,6 +46,7 @@ func TestUnmetRequirementIsAnAuthenticationFailure(t *testing.T) {
 	refusal := func(code string) pgproto3.BackendMessage {
 		return &pgproto3.ErrorResponse{Severity: "FATAL", Code: code}
 	}
+
 	for _, c := range []struct {
 		parameter string
 		attempts  replies // a second attempt stands for the one without TLS of sslmode=prefer

@@ -61,19 +61,23 @@ func TestConnectErrors(t *testing.T) {
 					}
 				}()
 			}
+
 			cfg, err := ParseDatabase("postgres://relay:secret@"+listener.Addr().String()+"/shop?"+c.query, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			_, err = Connect(t.Context(), cfg, 0)
 			if err == nil {
 				t.Fatal("Connect succeeded, want an error")
 			}
+
 			for _, want := range append(c.want, listener.Addr().String()) {
 				if !strings.Contains(err.Error(), want) && (want != listener.Addr().String() || !c.fatal) {
 					t.Errorf("%q is missing in %q", want, err)
 				}
 			}
+
 			if strings.Contains(InlineSQL(err.Error()), "\n") || strings.Contains(err.Error(), "secret") {
 				t.Errorf("the error has several lines or contains the password: %q", err)
 			}

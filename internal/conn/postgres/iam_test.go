@@ -20,6 +20,7 @@ func staticAWS(t *testing.T) {
 			t.Setenv(name, "")
 		}
 	}
+
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("AWS_CONFIG_FILE", os.DevNull)
 	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
@@ -47,6 +48,7 @@ func nextToken(t *testing.T, db *pgx.ConnConfig) url.Values {
 	if _, err := cfg.AfterNetConnect(t.Context(), cfg, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	token, err := url.Parse("//" + cfg.Password)
 	if err != nil || token.Host != db.Host+":5432" {
 		t.Fatalf("token %q: %v", cfg.Password, err)
@@ -60,6 +62,7 @@ func TestIAMTokenIsFreshForEachConnection(t *testing.T) {
 		db := iamDatabase(t, "localhost")
 		path := filepath.Join(t.TempDir(), "url")
 		ReloadCredentials(db, path)
+
 		for _, user := range []string{"first", "second"} {
 			if err := os.WriteFile(path, []byte("postgres://"+user+"@localhost/shop?aws_iam=true"), 0o600); err != nil {
 				t.Fatal(err)

@@ -18,6 +18,7 @@ func sslModeOf(cfg *pgx.ConnConfig) string {
 	if err != nil {
 		return err.Error()
 	}
+
 	switch tls := cfg.TLSConfig; {
 	case tls == nil:
 		return "disable"
@@ -84,6 +85,7 @@ func TestHostaddrReplacesTheLookup(t *testing.T) {
 		if cfg.TLSConfig.ServerName != "a" || len(cfg.RuntimeParams) > 0 {
 			t.Errorf("%s: the certificate must name %s; settings: %v", url, cfg.TLSConfig.ServerName, cfg.RuntimeParams)
 		}
+
 		for host, want := range map[string]string{"a": "127.0.0.1", "b": "::1", "127.0.0.3": "127.0.0.3"} {
 			if got, err := cfg.LookupFunc(t.Context(), host); err != nil || !slices.Equal(got, []string{want}) {
 				t.Errorf("%s: %s has the addresses %v, want %s: %v", url, host, got, want, err)
@@ -148,6 +150,7 @@ func TestEveryParameterIsClassified(t *testing.T) {
 	settings := strings.Fields("application_name client_encoding options tcp_user_timeout")
 	security := strings.Fields(`channel_binding channelBinding require_auth requireAuth requirepeer sslcrl sslcrldir ssl_min_protocol_version gssencmode
 		gssEncMode scram_server_key scramMaxIterations sslfactory sslhostnameverifier socketFactory sslcertmode sslrootcert sslmode`)
+
 	for _, name := range strings.Fields(libpqNames + " " + jdbcNames) {
 		cfg, err := ParseURL("jdbc:postgresql://h,%2Frun/shop?sslmode=verify-full&" + name + "=SECRET")
 		switch {
@@ -169,6 +172,7 @@ func TestEveryVariableIsClassified(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	t.Chdir(dir)
 	// The variables of PQconninfoOptions and EnvironmentOptions in fe-connect.c, and those that libpq reads elsewhere.
 	applied := map[string]string{
@@ -181,12 +185,14 @@ func TestEveryVariableIsClassified(t *testing.T) {
 		"PGSSLCERT": "sslcert=x", "PGSSLKEY": "sslkey=x", "PGSSLCERTMODE": "sslcertmode=x", "PGSSLROOTCERT": "sslrootcert=x", "PGSSLCRL": "sslcrl=x",
 		"PGSSLCRLDIR": "sslcrldir=x", "PGSSLMINPROTOCOLVERSION": "ssl_min_protocol_version=x", "PGSSLMAXPROTOCOLVERSION": "ssl_max_protocol_version=x",
 	}
+
 	ignored := strings.Fields(`PGCLIENTENCODING PGDATESTYLE PGGEQO PGSSLCOMPRESSION PGLOADBALANCEHOSTS PGLOCALEDIR PGSYSCONFDIR
 		PGKRBSRVNAME PGGSSLIB PGGSSDELEGATION PGOAUTHCAFILE PGOAUTHDEBUG`) // the second line applies only to GSSAPI and OAuth, which the relay lacks
 	contexts := map[string]string{ // in which the parameter matters
 		"PGHOST": "", "PGSERVICEFILE": "service=shop", "PGREQUIREPEER": "host=/run", "PGSSLSNI": "host=db",
 		"PGSSLCRL": "host=db sslmode=verify-full", "PGSSLCRLDIR": "host=db sslmode=verify-full",
 	}
+
 	effect := func(text string) string {
 		cfg, err := ParseURL(text)
 		if err != nil {
@@ -199,17 +205,20 @@ func TestEveryVariableIsClassified(t *testing.T) {
 		return fmt.Sprint(hosts(cfg), reached, cfg.Database, cfg.User, cfg.Password, cfg.RuntimeParams, cfg.ConnectTimeout, cfg.SSLNegotiation,
 			cfg.TLSConfig != nil && cfg.TLSConfig.ServerName != "")
 	}
+
 	const usual = "host=127.0.0.1"
 	for _, name := range slices.AppendSeq(ignored, maps.Keys(applied)) {
 		t.Setenv(name, "")
 		os.Unsetenv(name) // Setenv restores it; pgx rejects an empty PGSSLCERTMODE
 	}
+
 	for name, parameter := range applied {
 		t.Run(name, func(t *testing.T) {
 			text, special := contexts[name]
 			if !special {
 				text = usual
 			}
+
 			without := effect(text)
 			want := effect(text + " " + parameter)
 			_, value, _ := strings.Cut(parameter, "=")
@@ -219,6 +228,7 @@ func TestEveryVariableIsClassified(t *testing.T) {
 			}
 		})
 	}
+
 	want := effect(usual)
 	for _, name := range ignored {
 		t.Setenv(name, "x")
@@ -261,6 +271,7 @@ func TestSecurityVariablesAreNotIgnored(t *testing.T) {
 			}
 		})
 	}
+
 	t.Setenv("PGGSSENCMODE", "require")
 	if CheckVariables() == nil {
 		t.Error("PGGSSENCMODE is accepted without DATABASE_URL")

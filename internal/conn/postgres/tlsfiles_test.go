@@ -36,6 +36,7 @@ func TestTLSFilesAsPeopleSaveThem(t *testing.T) {
 	root := withMark(t, authority.File)
 	cert := withMark(t, client.CertFile)
 	key := withMark(t, client.KeyFile)
+
 	presenting := func(c harness.Certificate) tls.ConnectionState {
 		pair, err := tls.LoadX509KeyPair(c.CertFile, c.KeyFile)
 		if err != nil {
@@ -43,6 +44,7 @@ func TestTLSFilesAsPeopleSaveThem(t *testing.T) {
 		}
 		return tls.ConnectionState{PeerCertificates: []*x509.Certificate{pair.Leaf}}
 	}
+
 	request := &tls.CertificateRequestInfo{Version: tls.VersionTLS13, SignatureSchemes: []tls.SignatureScheme{tls.ECDSAWithP256AndSHA256}}
 	check := func(text, want string) {
 		t.Helper()
@@ -51,6 +53,7 @@ func TestTLSFilesAsPeopleSaveThem(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %v", text, err)
 			}
+
 			c := cfg.TLSConfig
 			if got := sslModeOf(cfg); got != want || len(cfg.RuntimeParams) > 0 || c.RootCAs == nil || cfg.Password != "a?b" {
 				t.Fatalf("%s: sslmode is %s, want %s; settings: %v", text, got, want, cfg.RuntimeParams)
@@ -64,15 +67,18 @@ func TestTLSFilesAsPeopleSaveThem(t *testing.T) {
 			text = cfg.ConnString()
 		}
 	}
+
 	inURL := func(path string) string { return strings.ReplaceAll(url.QueryEscape(path), "+", "%20") }
 	quote := func(path string) string { return "'" + strings.ReplaceAll(path, "'", `\'`) + "'" }
 	for mode, want := range map[string]string{"prefer": "prefer", "require": "verify-ca", "verify-ca": "verify-ca", "verify-full": "verify-full"} {
 		check("postgres://u:a?b@h/shop?sslmode="+mode+"&sslrootcert="+inURL(root)+"&sslcert="+inURL(cert)+"&sslkey="+inURL(key), want)
 		check("host=h password=a?b sslmode="+mode+" sslrootcert = "+quote(root)+" sslcert="+quote(cert)+" sslkey="+quote(key), want)
 	}
+
 	for name, value := range map[string]string{"PGHOST": "h", "PGSSLMODE": "require", "PGSSLROOTCERT": root, "PGSSLCERT": cert, "PGSSLKEY": key} {
 		t.Setenv(name, value)
 	}
+
 	t.Setenv("PGPASSWORD", "a?b")
 	check("postgres://u:a?b@h/shop", "verify-ca")
 	check("", "verify-ca")

@@ -53,6 +53,7 @@ func TestURLs(t *testing.T) {
 			t.Errorf("%s: %v", c.url, err)
 			continue
 		}
+
 		got := fmt.Sprintf("%s %s %s %s", cfg.User, cfg.Password, strings.NewReplacer("[/run/pg]", "/run/pg").Replace(hosts(cfg)), cfg.Database)
 		for _, name := range slices.Sorted(maps.Keys(cfg.RuntimeParams)) {
 			if name != "application_name" {
@@ -128,6 +129,7 @@ func TestLibpqVariables(t *testing.T) {
 	if err := CheckVariables(); err != nil {
 		t.Fatal(err)
 	}
+
 	services := filepath.Join(t.TempDir(), "pg_service.conf")
 	for _, c := range []struct{ name, value, file string }{
 		{"PGPORT", "54e32", ""}, {"PGSSLMODE", "yes", ""}, {"PGSSLROOTCERT", "/nowhere", ""}, {"PGCONNECT_TIMEOUT", "soon", ""},
@@ -140,6 +142,7 @@ func TestLibpqVariables(t *testing.T) {
 			if err := os.WriteFile(services, []byte(c.file), 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			t.Setenv(c.name, c.value)
 			for _, url := range []string{"", "postgres://h/shop", "host=h"} {
 				if _, err := ParseURL(url); err == nil || !strings.HasPrefix(err.Error(), c.name+" ") {
@@ -148,6 +151,7 @@ func TestLibpqVariables(t *testing.T) {
 			}
 		})
 	}
+
 	t.Setenv("PGSERVICE", "shop")
 	t.Setenv("PGSERVICEFILE", services)
 	if err := os.WriteFile(services, []byte("# of Windows\r\n[shop]\r\nhost = h\r\ndbname=shop \r\n"), 0o600); err != nil {

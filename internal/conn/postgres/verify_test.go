@@ -25,15 +25,18 @@ func serveTLS(t *testing.T, certificate harness.Certificate, maxVersion uint16) 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	serve := func(conn net.Conn) {
 		defer conn.Close()
 		if _, err := pgproto3.NewBackend(conn, conn).ReceiveStartupMessage(); err != nil { // SSLRequest
 			return
 		}
+
 		_, _ = conn.Write([]byte("S"))
 		secured := tls.Server(conn, &tls.Config{Certificates: []tls.Certificate{pair}, MaxVersion: maxVersion})
 		backend := pgproto3.NewBackend(secured, secured)
@@ -42,6 +45,7 @@ func serveTLS(t *testing.T, certificate harness.Certificate, maxVersion uint16) 
 			_ = backend.Flush()
 		}
 	}
+
 	var group sync.WaitGroup
 	group.Go(func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
@@ -59,6 +63,7 @@ func connectError(t *testing.T, text string) error {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, err = Connect(t.Context(), cfg, 0)
 	if err == nil {
 		t.Fatal("Connect succeeded, want an error")
@@ -99,6 +104,7 @@ func TestServerCertificateIsVerifiedAsByPsql(t *testing.T) {
 		"only another CA":              {other.Issue(t, "db.test", valid), "db.test", "verify-ca", neither},
 		"require with another CA":      {other.Issue(t, "db.test", valid), "db.test", "require", neither},
 	}
+
 	texts := make(map[string]string)
 	for name, c := range cases {
 		texts[name] = fmt.Sprintf("host=%s hostaddr=127.0.0.1 port=%d user=relay gssencmode=disable sslmode=%s sslrootcert='%s'",
@@ -108,6 +114,7 @@ func TestServerCertificateIsVerifiedAsByPsql(t *testing.T) {
 			t.Errorf("%s: %v, but %s should trust the server", name, err, c.want)
 		}
 	}
+
 	t.Run("psql", func(t *testing.T) {
 		if _, err := exec.LookPath("psql"); err != nil {
 			harness.Skip(t, "the comparison of certificates with psql", "psql is not installed")
@@ -146,6 +153,7 @@ func TestTLSVersionsAreHonoured(t *testing.T) {
 	if !connects("ssl_min_protocol_version=tlsv1.2") || connects("ssl_min_protocol_version=TLSv1.3") {
 		t.Error("the parameter has no effect")
 	}
+
 	t.Setenv("PGSSLMINPROTOCOLVERSION", "TLSv1.3")
 	if connects("") || !connects("ssl_min_protocol_version=TLSv1.2") {
 		t.Error("the variable has no effect, or overrides the parameter")

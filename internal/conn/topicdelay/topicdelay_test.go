@@ -19,6 +19,7 @@ func TestTracker(t *testing.T) {
 				tracker.Note(Delay{Topic: topic}, 2*time.Second)
 			}
 		}
+
 		expect := func(situation string, want ...Delay) {
 			t.Helper()
 			if got := tracker.Current(); !slices.Equal(got, want) {
@@ -30,6 +31,7 @@ func TestTracker(t *testing.T) {
 		expect("occasional failures")
 		note("b", 3, time.Second)
 		expect("a short run")
+
 		note("b", 1, time.Second)
 		note("a", 1, 0)
 		expect("a lasting run, and a new one", Delay{Topic: "a"}, Delay{Topic: "b"})

@@ -62,6 +62,7 @@ func (s *script) Next() (byte, []byte, int, error) {
 	if len(s.words) == 0 {
 		return 0, nil, 0, io.EOF
 	}
+
 	word := s.words[0]
 	s.words = s.words[1:]
 	switch {
@@ -100,6 +101,7 @@ func expect(t *testing.T, a *Assembler, want []string) error {
 			t.Fatalf("message %d of %q is %q: %v", i, want, body, err)
 		}
 	}
+
 	_, body, _, err := a.Next()
 	if err == nil {
 		t.Fatalf("%q follows %q", body, want)
@@ -168,6 +170,7 @@ func TestAssembler(t *testing.T) {
 					return nil
 				},
 			})
+
 			err := expect(t, a, strings.Fields(c.want))
 			if c.fails == "" && err != io.EOF || c.fails != "" && !(errors.Is(err, ErrNeedsProtocol1) && strings.Contains(err.Error(), c.fails)) {
 				t.Errorf("ended with %v, want %q", err, c.fails)
@@ -249,6 +252,7 @@ func (h *history) rollBack(t *modelTxn, announce bool) {
 			}
 		}
 	}
+
 	t.rows = t.rows[:from]
 	t.owners = t.owners[:from]
 	t.sent = min(t.sent, from)
@@ -298,6 +302,7 @@ func withOmittedRows(a *Assembler) func() ([]byte, error) {
 				queue = append(queue, body)
 			}
 		}
+
 		body = queue[0]
 		queue = queue[1:]
 		return body, nil
@@ -321,12 +326,14 @@ func TestAssemblerMatchesProtocol1(t *testing.T) {
 				open[i] = nil
 			}
 		}
+
 		a := NewAssembler(&script{words: h.in}, AssemblerOptions{Limit: 1 << 20, Wanted: wanted, VerifySubtransactions: func(xids []uint32) error {
 			if slices.ContainsFunc(xids, func(xid uint32) bool { return h.aborted[xid] }) {
 				return errors.New("was rolled back in part")
 			}
 			return nil
 		}})
+
 		next := withOmittedRows(a)
 		for i, word := range h.want {
 			body, err := next()

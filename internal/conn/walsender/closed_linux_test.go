@@ -16,20 +16,24 @@ func TestEnded(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer l.Close()
+
 			client, err := net.Dial(network, l.Addr().String())
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer client.Close()
+
 			server, err := l.Accept()
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			s, peer := connect(t, client, server)
 			peer.Write(message('N', []byte("unread")))
 			if s.Ended() {
 				t.Errorf("%s: Ended is true for an open connection", network)
 			}
+
 			peer.Close()
 			for deadline := time.Now().Add(10 * time.Second); !s.Ended() && time.Now().Before(deadline); {
 				time.Sleep(time.Millisecond) // the close is delivered asynchronously

@@ -27,6 +27,7 @@ func TestReadDelay(t *testing.T) {
 			if got := p.readDelay(); got < c.min || got > c.max {
 				t.Errorf("delay %v, want %v to %v", got, c.min, c.max)
 			}
+
 			for range 100 {
 				at += 10_000
 				p.committed(at, at+c.late)

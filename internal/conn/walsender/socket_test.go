@@ -22,6 +22,7 @@ func eachTransport(t *testing.T, test func(t *testing.T, connect connectFunc)) {
 			return plainStream(t, client, 1000), server
 		})
 	})
+
 	t.Run("TLS", func(t *testing.T) {
 		test(t, func(t *testing.T, client, server net.Conn) (*Stream, net.Conn) {
 			peer := tls.Server(server, &tls.Config{Certificates: holder.TLS.Certificates, SessionTicketsDisabled: true})
@@ -31,6 +32,7 @@ func eachTransport(t *testing.T, test func(t *testing.T, connect connectFunc)) {
 			if err := errors.Join(conn.Handshake(), <-accepted); err != nil {
 				t.Fatal(err)
 			}
+
 			s, err := newStream(conn, 1000)
 			if err != nil {
 				t.Fatal(err)
@@ -77,6 +79,7 @@ func TestBacklogIsReadInBatches(t *testing.T) {
 			began := time.Now()
 			s.before = func() { flushes++ }
 			s.Committed(began.Add(-time.Minute))
+
 			go func() {
 				for range batches {
 					kernel.held = new(bytes.Buffer)
@@ -86,6 +89,7 @@ func TestBacklogIsReadInBatches(t *testing.T) {
 					server.Write(kernel.held.Bytes())
 				}
 			}()
+
 			for i := range batches * rows {
 				_, msg, _, err := s.Next()
 				if err == nil {
@@ -95,6 +99,7 @@ func TestBacklogIsReadInBatches(t *testing.T) {
 					t.Fatalf("row %d: Behind is %v: %v", i, s.Behind(), err)
 				}
 			}
+
 			if paused, want := time.Since(began), (batches-1)*gatherPause; paused != want || flushes != batches || s.Fills() != batches {
 				t.Errorf("paused for %v, with %d flushes and %d reads; want %v, and %d of each", paused, flushes, s.Fills(), want, batches)
 			}
@@ -115,6 +120,7 @@ func TestNoPauseAfterAFullRead(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		if paused := time.Since(began); paused != 0 {
 			t.Errorf("paused for %v", paused)
 		}
@@ -132,11 +138,13 @@ func TestDeadlineInsideAMessage(t *testing.T) {
 			sent := row(time.Now())
 			kernel.held = new(bytes.Buffer)
 			peer.Write(sent)
+
 			go func() {
 				server.Write(kernel.held.Next(100))
 				time.Sleep(2 * time.Second)
 				server.Write(kernel.held.Bytes())
 			}()
+
 			s.SetReadDeadline(time.Now().Add(time.Second))
 			if _, _, _, err := s.Next(); !errors.Is(err, ErrDeadline) {
 				t.Errorf("an incomplete message: %v, want ErrDeadline", err)

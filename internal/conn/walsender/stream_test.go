@@ -73,10 +73,12 @@ func TestNextHandlesShortReads(t *testing.T) {
 			case 2:
 				n = limit + 1 + rnd.IntN(1000)
 			}
+
 			b := noise[rnd.IntN(len(noise)-n):][:n]
 			want = append(want, b)
 			stream = append(stream, message('d', b)...)
 		}
+
 		s := plainStream(t, &drip{left: stream, rnd: rnd}, limit)
 		for i := 0; i < len(want); {
 			typ, got, large, err := s.Next()
@@ -96,6 +98,7 @@ func TestNextHandlesShortReads(t *testing.T) {
 			}
 			i++
 		}
+
 		if len(s.buf) > max(limit+frameLen, 2*readBuffer) {
 			t.Errorf("seed %d: the buffer has grown to %d bytes", seed, len(s.buf))
 		}
@@ -148,6 +151,7 @@ func TestNextReturnsALongErrorWhole(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client, server := net.Pipe()
 	defer client.Close()
 	go server.Write(sent)
@@ -195,6 +199,7 @@ func TestLargeSendsStatusWhileALargeRowArrives(t *testing.T) {
 		go server.Write([]byte("row"))
 		return nil
 	})
+
 	client.SetReadDeadline(time.Unix(1, 0))
 	buf := make([]byte, 3)
 	if _, err := io.ReadFull(r, buf); err != nil || string(buf) != "row" || ticks == 0 {

@@ -23,6 +23,7 @@ func TestBatchCopiesValues(t *testing.T) {
 			b.add(read, false)
 			clear(scratch)
 		}
+
 		for i, values := range rows {
 			got := b.row(i)
 			for k, want := range values {

@@ -15,9 +15,11 @@ func TestBisect(t *testing.T) {
 		rows := make([]int, total)
 		done := make([]bool, total)
 		requests := 0
+
 		for i := range rows {
 			rows[i] = i
 		}
+
 		next := [partitions]int{0, 1, 2}
 		complete := func(row int, valid bool) {
 			if row != next[row%partitions] || valid == slices.Contains(invalid, row) {
@@ -26,6 +28,7 @@ func TestBisect(t *testing.T) {
 			done[row] = true
 			next[row%partitions] = row + partitions
 		}
+
 		send := func(group []int) (rejection, _ error) {
 			requests++
 			var rejected [partitions]bool
@@ -35,6 +38,7 @@ func TestBisect(t *testing.T) {
 					rejection = errors.New("rejected")
 				}
 			}
+
 			for _, row := range group {
 				if !rejected[row%partitions] {
 					complete(row, true)
@@ -42,6 +46,7 @@ func TestBisect(t *testing.T) {
 			}
 			return rejection, nil
 		}
+
 		err := Bisect(rows, send, func(row int, _ error) error { complete(row, false); return nil }, func(row int) bool { return done[row] })
 		if err != nil || slices.Contains(done, false) {
 			t.Errorf("%d invalid rows: error %v, first unfinished row %d", count, err, slices.Index(done, false))

@@ -25,6 +25,7 @@ func TestDeadLetterThresholdWarnings(t *testing.T) {
 			t.Errorf("%s: %d warnings, want %d", cond, got, want)
 		}
 	}
+
 	h.Buffer.Begin(checkpoint.DeadLetterColumns{}, checkpoint.BlockedKeys{}, nil)
 	h.SetRows(998)
 	row := checkpoint.Row{EventID: outbox.EventID{1}}
@@ -35,10 +36,12 @@ func TestDeadLetterThresholdWarnings(t *testing.T) {
 		}
 	}
 	expect(1, "1001 rows")
+
 	h.SetRows(20_000)
 	expect(2, "20000 rows")
 	h.SetRows(15_000)
 	expect(2, "a few less")
+
 	h.SetRows(10)
 	h.SetRows(1_000)
 	expect(3, "again")

@@ -18,6 +18,7 @@ func TestInserts(t *testing.T) {
 	for id := range insertLimit + 1 {
 		fmt.Fprint(&backlog, " ", id)
 	}
+
 	for _, test := range []struct {
 		name, script string
 		lost         []string
@@ -40,6 +41,7 @@ func TestInserts(t *testing.T) {
 			lost  []string
 			again bool
 		)
+
 		in.Start("id", []decoder.Condition{{Column: "published_at", Values: [][]byte{nil}}})
 		for step := range strings.SplitSeq("poll, resolve 50, "+test.script, ", ") {
 			verb, rest, _ := strings.Cut(step, " ")
@@ -64,6 +66,7 @@ func TestInserts(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				absent := map[string]bool{}
 				ids, _ := in.Unmatched()
 				for _, id := range ids {

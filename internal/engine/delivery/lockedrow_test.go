@@ -19,6 +19,7 @@ func TestLockWatch(t *testing.T) {
 			w.observe(checkpoint.Row{RowID: 3}, checkpoint.Touched)
 			time.Sleep(time.Second)
 		}
+
 		if got := w.Current(); got == nil || got.Row != first || time.Since(got.Since) != time.Minute {
 			t.Fatalf("got %+v, want the first row for a minute", got)
 		}

@@ -13,12 +13,14 @@ func TestBatchSizeAdaptsToBandwidth(t *testing.T) {
 	if want := int64(1 << 20); s.byteLimit() != want {
 		t.Errorf("after 8 MiB in %v: limit = %d bytes, want %d (transferred in half of %v)", 4*PingInterval, s.byteLimit(), want, PingInterval)
 	}
+
 	for range 5 {
 		s.adaptByteLimit(int(s.byteLimit()), time.Second)
 	}
 	if want := int64(8 << 20); s.byteLimit() != want {
 		t.Errorf("after fast polls: limit = %d bytes, want %d", s.byteLimit(), want)
 	}
+
 	s.adaptByteLimit(1, time.Hour)
 	if s.byteLimit() < 1 {
 		t.Error("limit is below one byte")
@@ -36,6 +38,7 @@ func TestSharedBatchesFitTheirMemory(t *testing.T) {
 		}
 		free -= 2*bytes + int64(rows)*rowOverhead
 	}
+
 	if perTable := (-free - window) / tables; perTable > 64<<10 {
 		t.Errorf("each table holds %d bytes beyond twice the window", perTable)
 	}

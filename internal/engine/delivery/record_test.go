@@ -27,10 +27,12 @@ func TestCheckpointPreservesStreamPosition(t *testing.T) {
 	from := stream
 	from.Unsettled = []checkpoint.Pending{{Row: checkpoint.Row{RowID: 1}, XID: 5}}
 	s.Restore(from)
+
 	b := published(t, s)
 	for i := range 3 {
 		b.Window.Tracker.Add(checkpoint.Row{RowID: int64(10 + i)}, 1)
 	}
+
 	ids := func(token uint64) (ids []int64) {
 		to := checkpoint.Saved{Unsettled: make([]checkpoint.Pending, 0, 9)}
 		b.Save(token, &to)
@@ -45,6 +47,7 @@ func TestCheckpointPreservesStreamPosition(t *testing.T) {
 	if got := ids(2); !slices.Equal(got, []int64{1, 10, 11}) {
 		t.Errorf("before the batch is settled: rows %v", got)
 	}
+
 	left := []checkpoint.Pending{{Row: checkpoint.Row{RowID: 12}}}
 	s.rows.Store(&left)
 	b.finished.Store(true)
@@ -66,6 +69,7 @@ func TestCheckpointOmitsDeadLetters(t *testing.T) {
 		}
 		b.Acked(b.Window.Tracker.Add(row, 1), nil)
 	}
+
 	var to checkpoint.Saved
 	b.Save(3, &to)
 	if u := to.Unsettled; len(u) != 2 || u[0].Row.RowID != 10 || u[1].Row.RowID != 12 {

@@ -32,11 +32,13 @@ func (b *broker) answer() {
 	if len(b.rows) == 0 {
 		return
 	}
+
 	b.batches = append(b.batches, b.rows)
 	var err error
 	if slices.Contains(b.rows, b.poison) {
 		err = errors.New("rejected")
 	}
+
 	for _, token := range b.tokens {
 		b.to.Acked(token, err)
 	}
@@ -73,6 +75,7 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 			log := slog.New(slog.DiscardHandler)
 			shared := &Shared{Publisher: b, Isolation: NewIsolation(test.guarantee), Metrics: NewMetrics(reg, func() View { return View{} }), RowLimit: 100, Log: log,
 				DeadLetters: NewDeadLetters(reg, log, nil, oneTopic{})}
+
 			over := errors.New("a row was rejected")
 			for range test.want {
 				w := &Window{Shared: shared, Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})}
@@ -87,6 +90,7 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 				if err := w.Tracker.Open(0, 0); err != nil {
 					t.Fatal(err)
 				}
+
 				for id := int64(1); id <= 5 && !w.Failed(); id++ {
 					row := checkpoint.Row{RowID: id}
 					rejection, err := w.Produce(&outbox.Event{RowID: id}, row, w.Tracker.Add(row, 1))
@@ -94,6 +98,7 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 						t.Fatalf("row %d: %v, %v", id, rejection, err)
 					}
 				}
+
 				b.answer()
 				failure, _ := errors.AsType[*PublishError](w.Failure())
 				if failure == nil {
@@ -107,6 +112,7 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 				}
 				shared.Isolation.Start()
 			}
+
 			if !slices.EqualFunc(b.batches, test.want, slices.Equal) {
 				t.Errorf("Kafka got %v, want %v", b.batches, test.want)
 			}
@@ -120,6 +126,7 @@ func TestDuplicateAcknowledgement(t *testing.T) {
 	if err := w.Tracker.Open(0, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	token := w.Tracker.Add(checkpoint.Row{RowID: 1}, 1)
 	if err := w.Complete(token, nil); err != nil {
 		t.Errorf("first acknowledgement: %v", err)
@@ -146,6 +153,7 @@ func TestFailureIsVisibleOnceDrained(t *testing.T) {
 			w.Tracker.Add(checkpoint.Row{RowID: 1}, 1)
 			windows[i] = w
 		}
+
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
@@ -153,6 +161,7 @@ func TestFailureIsVisibleOnceDrained(t *testing.T) {
 				w.Complete(1, rejected)
 			}
 		}()
+
 		early := 0
 		for _, w := range windows {
 			for !w.Drained() {

@@ -88,6 +88,7 @@ func TestDeletesDoNotExpireWhileTheSlotIsOverItsLimit(t *testing.T) {
 		if r.ObserveDeletes(false); !r.WALOnly() {
 			t.Error("the deletes expired although the backlog may contain more")
 		}
+
 		r.lastStatus.Store(&slot.Status{Slot: true, Restart: 1, Current: 2})
 		if r.ObserveDeletes(false); r.WALOnly() {
 			t.Error("the deletes did not expire after the relay had caught up")

@@ -17,6 +17,7 @@ func TestDecideGuard(t *testing.T) {
 		"exists": &f.exists, "lost": &f.lost, "twoPhase": &f.twoPhase, "overLimit": &f.overLimit, "caughtUp": &f.caughtUp,
 		"mayPoll": &f.mayPoll, "walOnly": &f.walOnly, "standbys": &f.standbys,
 	}
+
 	changes := map[string]verdict{
 		"!exists !walOnly":                       {},
 		"!exists walOnly":                        {recreate: true},
@@ -30,12 +31,14 @@ func TestDecideGuard(t *testing.T) {
 		"exists !lost mayPoll !walOnly !twoPhase !standbys overLimit !caughtUp": {drop: true},
 		"exists !lost mayPoll !walOnly !twoPhase standbys|!overLimit|caughtUp":  {},
 	}
+
 	retentions := map[string]retention{
 		"!overLimit":         withinLimit,
 		"overLimit caughtUp": warnOfWriter,
 		"overLimit !caughtUp !mayPoll|walOnly|standbys":  warnOfLag,
 		"overLimit !caughtUp mayPoll !walOnly !standbys": fallBack,
 	}
+
 	combinations(flags, func() {
 		want := onlyMatch(t, flags, changes)
 		want.retention = onlyMatch(t, flags, retentions)

@@ -68,6 +68,7 @@ func newRig(t *testing.T, prefix string) *rig {
 	if prefix != "" {
 		after = checkpoint.Keep
 	}
+
 	cfg, err := env.ParseAs[outbox.Config]()
 	must(t, err)
 	target, err := table.NewOutbox("postgres://relay@"+address+"/app?sslmode=disable", cfg, after, network.From("10.0.0.9"))
@@ -144,6 +145,7 @@ func TestMessagesAreRefusedUntilANewSlotIsAdopted(t *testing.T) {
 				t.Errorf("%s, the record is %+v (%v), want the prefix and slot %q", when, got, err, want)
 			}
 		}
+
 		r.recordMessages(t)
 		repl, err := r.connectReplication(ctx)
 		must(t, err)
@@ -155,6 +157,7 @@ func TestMessagesAreRefusedUntilANewSlotIsAdopted(t *testing.T) {
 			t.Fatal("no slot was created")
 		}
 		expectSlot("after the creation", "")
+
 		_, _, err = start.Adopt(ctx, 1)
 		must(t, err)
 		expectSlot("after the adoption", slotName)

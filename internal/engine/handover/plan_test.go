@@ -27,6 +27,7 @@ func condition(t *testing.T, flags map[string]*bool, text string) func() bool {
 		flag    *bool
 		negated bool
 	}
+
 	var terms [][]literal
 	for term := range strings.FieldsSeq(text) {
 		var alternatives []literal
@@ -39,6 +40,7 @@ func condition(t *testing.T, flags map[string]*bool, text string) func() bool {
 		}
 		terms = append(terms, alternatives)
 	}
+
 	return func() bool {
 		return !slices.ContainsFunc(terms, func(term []literal) bool {
 			return !slices.ContainsFunc(term, func(l literal) bool { return *l.flag != l.negated })
@@ -58,12 +60,14 @@ func TestPlan(t *testing.T) {
 		createOnce     = Action{Step: CreateSlot, Store: state.Polling}
 		snapshot       = Action{Step: TakeSnapshot}
 	)
+
 	const (
 		markSlot   = "state !keep !snapshot slot "
 		markNoSlot = "state !keep !snapshot !slot !streamed "
 		keepSlot   = "state keep slot "
 		keepNoSlot = "state keep !slot !streamed "
 	)
+
 	rows := []struct {
 		when     string
 		want     Action // after the answer Yes, if there is a question
@@ -116,15 +120,18 @@ func TestPlan(t *testing.T) {
 	if fields := reflect.TypeFor[Facts]().NumField(); fields != len(flags)+4 { // Phase, Answer and those of checkLeavingKeep
 		t.Fatalf("Facts has %d fields: add the new ones to this test", fields)
 	}
+
 	phases := map[string]state.Phase{"first": state.Unknown, "polling": state.Polling, "copying": state.Copying, "streaming": state.Streaming}
 	terms := maps.Clone(flags)
 	for name := range phases {
 		terms[name] = new(bool)
 	}
+
 	var applies []func() bool
 	for _, row := range rows {
 		applies = append(applies, condition(t, terms, row.when))
 	}
+
 	for name, phase := range phases {
 		f.Phase = phase
 		*terms[name] = true
@@ -134,12 +141,14 @@ func TestPlan(t *testing.T) {
 				if !applies[i]() {
 					continue
 				}
+
 				matches++
 				wants := [...]Action{NotAsked: row.want, Yes: row.want, No: row.want}
 				if row.question != "" {
 					wants[NotAsked] = Action{Step: Ask, Question: row.question}
 					wants[No] = row.ifNo
 				}
+
 				for answer, want := range wants {
 					f.Answer = Answer(answer)
 					if got := Plan(f); got != want {
@@ -162,6 +171,7 @@ func checkLeavingKeep(t *testing.T, f Facts, ordinary Action) {
 	if ordinary.Step == Stream {
 		intact = ordinary
 	}
+
 	for _, c := range []struct {
 		leaving, unrecovered bool
 		want                 Action

@@ -47,9 +47,11 @@ func TestStartWhileLeavingKeep(t *testing.T) {
 					r.server.Flush()
 					r.server.CreateSlot(slotName)
 				}
+
 				repl, err := r.connectReplication(ctx)
 				must(t, err)
 				defer postgres.Close(repl)
+
 				_, err = r.Start(ctx, Leader{SQL: r.sql, Repl: repl, Info: r.info})
 				if refused := errors.As(err, new(*postgres.FatalError)); refused != c.refused || !refused && err != nil {
 					t.Errorf("Start: %v; want a refusal: %v", err, c.refused)

@@ -31,12 +31,14 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 		t.Fatal(err)
 	}
 	t.Cleanup(kafka.Close)
+
 	kafka.ControlKey(int16(kmsg.Produce), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		kafka.KeepControl()
 		produce := req.(*kmsg.ProduceRequest)
 		if !refuses(produce.Topics[0].Partitions[0].Records) {
 			return nil, nil, false
 		}
+
 		resp := produce.ResponseKind().(*kmsg.ProduceResponse)
 		topic := kmsg.NewProduceResponseTopic()
 		partition := kmsg.NewProduceResponseTopicPartition()
@@ -47,11 +49,13 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 		resp.Topics = append(resp.Topics, topic)
 		return resp, nil, true
 	})
+
 	var cfg sink.Config
 	given := map[string]string{"KAFKA_BROKERS": strings.Join(kafka.ListenAddrs(), ","), "KAFKA_MAX_MESSAGE_BYTES": "2000", "KAFKA_COMPRESSION": "none"}
 	if err := env.ParseWithOptions(&cfg, env.Options{Environment: given}); err != nil {
 		t.Fatal(err)
 	}
+
 	c := newCopier(Options{
 		DeadLetterTopic: "dead",
 		Kafka:           cfg,
@@ -59,6 +63,7 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 		Registry:        prometheus.NewRegistry(),
 		Log:             slog.New(slog.DiscardHandler),
 	})
+
 	ctx, end := context.WithCancel(context.Background())
 	var group errgroup.Group
 	running := make(chan struct{})
@@ -70,6 +75,7 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 			t.Error(err)
 		}
 	})
+
 	reader, err := kgo.NewClient(kgo.SeedBrokers(kafka.ListenAddrs()...), kgo.ConsumeTopics("dead"), kgo.MetadataMinAge(10*time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
@@ -91,16 +97,19 @@ func TestCopiesThatKafkaRefuses(t *testing.T) {
 		newPendingCopy("a", "first"), newPendingCopy("b", strings.Repeat("x", 3000)), newPendingCopy("c", "refused"),
 		newPendingCopy("refused", "d"), newPendingCopy("e", "last"),
 	}
+
 	ctx, done := context.WithTimeout(t.Context(), time.Minute)
 	defer done()
 	if err := c.copy(ctx, copies); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, l := range copies {
 		if !l.row.Done {
 			t.Errorf("the copy with key %s is not done", l.row.Event.AggregateID)
 		}
 	}
+
 	reading, done := context.WithTimeout(ctx, 15*time.Second)
 	defer done()
 	var got []string
@@ -110,6 +119,7 @@ func TestCopiesThatKafkaRefuses(t *testing.T) {
 			got = append(got, fmt.Sprintf("%s=%s %s", r.Key, r.Value, last.Value))
 		})
 	}
+
 	slices.Sort(got)
 	if want := []string{"a=first poison", "b= omitted", "c= omitted", "e=last poison"}; !slices.Equal(got, want) {
 		t.Errorf("copies %q, want %q", got, want)

@@ -21,6 +21,7 @@ func TestFailuresAreLoggedOnce(t *testing.T) {
 		recovered: "works",
 		count:     prometheus.NewCounter(prometheus.CounterOpts{Name: "failures"}),
 	}
+
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(f.count)
 	ended, end := context.WithCancel(t.Context())
@@ -31,6 +32,7 @@ func TestFailuresAreLoggedOnce(t *testing.T) {
 		f.record(t.Context(), err)
 		f.record(ended, errors.New("stopped"))
 	}
+
 	var got []string
 	for line := range strings.Lines(log.String()) {
 		_, message, _ := strings.Cut(strings.TrimSpace(line), "msg=")
@@ -39,6 +41,7 @@ func TestFailuresAreLoggedOnce(t *testing.T) {
 	if want := "fails error=one, fails error=other, works, fails error=one"; strings.Join(got, ", ") != want {
 		t.Errorf("logged %q, want %q", got, want)
 	}
+
 	metrics, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
@@ -54,6 +57,7 @@ func TestStandbyExportsNoGaugeFromItsTimeAsLeader(t *testing.T) {
 	r := newRetention(Options{Retention: time.Hour, Registry: reg, Log: slog.New(slog.DiscardHandler), IsStandby: func() bool { return standby }})
 	r.failures.record(t.Context(), errors.New("denied"))
 	r.partitions.ahead.WithLabelValues().Set(1)
+
 	for _, want := range []float64{2, 0} {
 		families, err := reg.Gather()
 		sum := 0.0

@@ -11,6 +11,7 @@ func TestBacklogClock(t *testing.T) {
 	const day = 24 * 3600
 	start := time.Now()
 	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
+
 	// A reading is a sample at some second, and the lag that it must report.
 	type reading struct {
 		at      int
@@ -19,6 +20,7 @@ func TestBacklogClock(t *testing.T) {
 		claimed int // by created_at, in seconds; 0 if it is unset or in the future
 		want    int // -1 if it is unknown
 	}
+
 	ids := func(xids ...uint64) []uint64 { return xids }
 	checkpointAfterRow := table.ServerCheckpoint{At: at(-100), Oldest: 8, NextXID: 9}
 	for name, c := range map[string]struct {

@@ -17,6 +17,7 @@ func TestRejectingTopicIsBlamedInsteadOfTheWAL(t *testing.T) {
 		Delays:         []topicdelay.Delay{{Topic: "invoices", Cause: topicdelay.Rejected, Err: errors.New("INVALID_RECORD")}},
 		CanPauseTopics: true,
 	}
+
 	s := &sample{
 		HasLeader: true,
 		Slot:      &SlotState{Status: slot.Status{At: time.Now()}},

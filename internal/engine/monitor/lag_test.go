@@ -58,6 +58,7 @@ func TestUnknownLagIsNotReportedAsZero(t *testing.T) {
 	exported := map[*prometheus.Desc]bool{}
 	emitter(metrics).sample(&s, 0)
 	close(metrics)
+
 	for metric := range metrics {
 		exported[metric.Desc()] = true
 	}

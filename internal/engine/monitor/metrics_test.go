@@ -18,12 +18,14 @@ func TestPauseMetrics(t *testing.T) {
 		metrics := make(chan prometheus.Metric, 100)
 		emitter(metrics).sample(s, 0)
 		close(metrics)
+
 		got := [2]float64{-1, -1}
 		for metric := range metrics {
 			var m dto.Metric
 			if err := metric.Write(&m); err != nil {
 				t.Fatal(err)
 			}
+
 			switch metric.Desc() {
 			case pausedDesc:
 				got[0] = m.GetGauge().GetValue()
@@ -58,6 +60,7 @@ func TestFailedQueryAffectsOnlyItsOwnMetrics(t *testing.T) {
 		}
 		return all
 	}
+
 	whole := sample{Counted: true, Pending: 1000, Slot: new(SlotState)}
 	for f, absent := range map[figure][]*prometheus.Desc{
 		tableDescription: nil,

@@ -21,12 +21,14 @@ func TestStallDuration(t *testing.T) {
 	duration := func(d *stallDetector, s, oldest int) int {
 		return int(d.duration(at(s), time.Duration(oldest)*time.Second).Seconds())
 	}
+
 	var d stallDetector
 	d.observePublished(at(0), 1)
 	d.observePending(at(600), false)
 	if got := duration(&d, 605, 0); got != 0 {
 		t.Errorf("a quiet outbox: %d", got)
 	}
+
 	d.observePending(at(610), true)
 	if got := duration(&d, 615, 300); got != 0 {
 		t.Errorf("a row of a long transaction, sampled once: %d", got)
@@ -34,11 +36,13 @@ func TestStallDuration(t *testing.T) {
 	if got := duration(&d, 640, 30); got != 30 {
 		t.Errorf("a row pending for 30 s: %d", got)
 	}
+
 	d.observePublished(at(641), 2)
 	d.observePending(at(640), true) // this sample started before the acknowledgement
 	if got := duration(&d, 700, 90); got != 0 {
 		t.Errorf("events flow: %d", got)
 	}
+
 	d.observePending(at(645), true)
 	if got := duration(&d, 705, 1000); got != 64 {
 		t.Errorf("nothing since the last acknowledgement: %d", got)
@@ -69,6 +73,7 @@ func TestCycleTimer(t *testing.T) {
 		cycles.observe(start.Add(time.Duration(ms)*time.Millisecond),
 			Progress{Leader: true, Since: session, Received: received, Counts: delivery.Counts{InFlight: inFlight}})
 	}
+
 	for _, c := range []struct {
 		name string
 		run  func()
@@ -125,13 +130,16 @@ func TestQuantile(t *testing.T) {
 		}
 		return m.GetHistogram()
 	}
+
 	for range 100 {
 		h.Observe(100)
 	}
+
 	before := state()
 	if got := quantile(0.5, before, state()); !math.IsNaN(got) {
 		t.Errorf("no observations: %v", got)
 	}
+
 	for range 10 {
 		h.Observe(1.5)
 	}

@@ -15,11 +15,13 @@ func TestPacer(t *testing.T) {
 	const ms = time.Millisecond
 	locked := fmt.Errorf("count: %w", &pgconn.PgError{Code: "55P03"})
 	timedOut := fmt.Errorf("count: %w", &pgconn.PgError{Code: "57014"})
+
 	type query struct {
 		took  time.Duration
 		err   error
 		pause time.Duration
 	}
+
 	for name, queries := range map[string][]query{
 		"fast":                  {{5 * ms, nil, 0}, {5 * ms, nil, 100 * ms}},
 		"slow once":             {{5 * ms, nil, 0}, {1900 * ms, nil, 100 * ms}, {5 * ms, nil, 100 * ms}},

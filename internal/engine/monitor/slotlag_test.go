@@ -88,6 +88,7 @@ func statusOf(snap Snapshot, s *sample) Status {
 			f.table = waiting{s.Pending, s.Oldest}
 			f.dated = true
 		}
+
 		f.watched = true
 		s.setBacklog(chooseLag(f))
 		m.latest.Store(s)
@@ -136,6 +137,7 @@ func TestStandbyReportsNothingFromItsTimeAsLeader(t *testing.T) {
 		Standby: true, Progress: Progress{Counts: delivery.Counts{InFlight: 5, Unsettled: 7}}, ThrottledSince: time.Now(),
 		Slot: SlotState{Status: slot.Status{Slot: true, Current: 9, ConfirmedFlush: 1}}, RetentionErr: errors.New("denied"),
 	}
+
 	polled := Snapshot{Standby: true, ModeReason: "slot lost", Fallback: &postgres.ModeError{Reason: "slot lost"}, Poll: &Poll{Because: "slot lost"}}
 	for _, snap := range []Snapshot{streamed, polled} {
 		s := statusOf(snap, nil)
@@ -170,6 +172,7 @@ func TestStatusNamesWhatIsUnreachable(t *testing.T) {
 	failed := func(reason string) sink.Refusal {
 		return sink.Refusal{Reason: reason, Text: "unable to dial", At: time.Now()}
 	}
+
 	for name, c := range map[string]struct {
 		snap Snapshot
 		lag  time.Duration

@@ -18,6 +18,7 @@ func TestWorkerWithoutTablesForgetsItsFailure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	db.DialFunc = func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("refused") }
 	db.LookupFunc = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
 	synctest.Test(t, func(t *testing.T) {
@@ -28,6 +29,7 @@ func TestWorkerWithoutTablesForgetsItsFailure(t *testing.T) {
 		if w.err() == nil {
 			t.Fatal("the worker reports no failure")
 		}
+
 		w.tables.Add(-1)
 		time.Sleep(maxReconnectDelay)
 		if err := w.err(); err != nil {

@@ -42,11 +42,13 @@ func restartWorker(t *testing.T, start, poll time.Duration, backlog bool) (r res
 			defer mu.Unlock()
 			*times = append(*times, time.Since(began))
 		}
+
 		hasRows := func() bool {
 			mu.Lock()
 			defer mu.Unlock()
 			return backlog && len(r.started) < restartedTables && time.Since(began) < 10*restartedTables*(start+poll)
 		}
+
 		var sessions, worker sync.WaitGroup
 		for oid := range uint32(restartedTables) {
 			table := p.Add(oid, "")
@@ -60,6 +62,7 @@ func restartWorker(t *testing.T, start, poll time.Duration, backlog bool) (r res
 					t.Error(err)
 					return
 				}
+
 				time.Sleep(start)
 				record(&r.started)
 				for first := true; first || hasRows(); first = false {
@@ -74,6 +77,7 @@ func restartWorker(t *testing.T, start, poll time.Duration, backlog bool) (r res
 				}
 			})
 		}
+
 		synctest.Wait()
 		worker.Go(func() { _ = p.workers[0].run(ctx) })
 		sessions.Wait()
@@ -94,6 +98,7 @@ func newIdlePool(t *testing.T) *Pool {
 			t.Fatal(err)
 		}
 	}
+
 	network := memnet.New()
 	server := pgfake.New(pgfake.Config{})
 	listener, err := network.Listen("tcp", address)
@@ -101,6 +106,7 @@ func newIdlePool(t *testing.T) *Pool {
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = server.Serve(listener) })
 	t.Cleanup(func() { server.Close(); serving.Wait() })
+
 	db, err := postgres.ParseDatabase("postgres://relay@"+address+"/app?sslmode=disable", network.From("10.0.0.9"))
 	must(err)
 	kafka, err := env.ParseAsWithOptions[sink.Config](env.Options{Environment: map[string]string{"KAFKA_BROKERS": "127.0.0.1:9092"}})

@@ -60,9 +60,11 @@ func (g *generator) avroScalar() (string, avroValue) {
 		r := new(big.Rat).Mul(big.NewRat(g.int64(), 1000), big.NewRat(pick(g, 1, g.int64()), 1))
 		return r.FloatString(pick(g, 3, 5)), r
 	}
+
 	uuid := func() (string, any) {
 		return both(fmt.Sprintf("%08x-0102-4304-8506-%012x", g.rng.Uint32(), g.rng.Uint32()))
 	}
+
 	const decimal = `"logicalType": "decimal", "precision": 40, "scale": 3}`
 	named := `{"name": "` + g.name() + `", `
 	c := pick(g, []struct {
@@ -94,6 +96,7 @@ func (g *generator) avroType(depth int) (string, avroValue) {
 	if kind == "record" {
 		return g.avroRecord(depth)
 	}
+
 	schema, item := g.avroType(depth - 1)
 	schema = fmt.Sprintf(`{"type": %q, %q: %s}`, kind, map[string]string{"array": "items", "map": "values"}[kind], schema)
 	return schema, func() (string, any) {
@@ -108,6 +111,7 @@ func (g *generator) avroType(depth int) (string, avroValue) {
 			list = append(list, v)
 			entries[key] = v
 		}
+
 		if kind == "map" {
 			return g.object(fields), entries
 		}
@@ -126,6 +130,7 @@ func (g *generator) avroRecord(depth int) (string, avroValue) {
 		values = append(values, value)
 		nullable = append(nullable, wrapped != schema)
 	}
+
 	return fmt.Sprintf(`{"type": "record", "name": %q, "fields": [%s]}`, g.name(), strings.Join(fields, ",")), func() (string, any) {
 		var texts []string
 		record := map[string]any{}
@@ -198,12 +203,14 @@ func (g *generator) protoMessage(depth int) (name, definitions string, value fun
 			typ, nested, item = g.protoMessage(depth - 1)
 			definitions += nested
 		}
+
 		label := pick(g, "%s", "optional %s", "repeated %s", "map<string, %s>", "map<sint64, %s>")
 		body += fmt.Sprintf("%s field_n%d = %d; ", fmt.Sprintf(label, typ), i, i+pick(g, 1, 100, 100_000))
 		fields = append(fields, func() string {
 			if !strings.HasPrefix(label, "map") && !strings.HasPrefix(label, "repeated") {
 				return item()
 			}
+
 			var items, entries []string
 			for key := range g.rng.IntN(4) {
 				items = append(items, item())
@@ -215,6 +222,7 @@ func (g *generator) protoMessage(depth int) (name, definitions string, value fun
 			return "[" + strings.Join(items, ",") + "]"
 		})
 	}
+
 	name = g.name()
 	return name, "message " + name + " { " + body + "}\n" + definitions, func() string {
 		var texts []string
@@ -233,6 +241,7 @@ func TestProtobufRoundTrip(t *testing.T) {
 	for _, file := range []string{"timestamp", "duration", "struct", "wrappers"} {
 		header += `import "google/protobuf/` + file + `.proto";`
 	}
+
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		_, text, value := (&generator{rng: rand.New(rand.NewPCG(seed, 0))}).protoMessage(3)
 		e := must(NewProtobuf(header+text, nil, ""))
@@ -244,6 +253,7 @@ func TestProtobufRoundTrip(t *testing.T) {
 			if err := protojson.Unmarshal(payload, want); err != nil {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
+
 			encoded, err := e.Append(nil, payload, testLimit)
 			if err == nil {
 				err = proto.Unmarshal(encoded[1:], got)

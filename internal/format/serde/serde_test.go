@@ -159,6 +159,7 @@ func FuzzOnlyValidJSONIsEncoded(f *testing.F) {
 		f.Add(order[:i])
 		f.Add(order[:i] + order[i+1:])
 	}
+
 	encoders := orderEncoders()
 	f.Fuzz(func(t *testing.T, payload string) {
 		for name, e := range encoders {

@@ -78,6 +78,7 @@ func TestDurationForms(t *testing.T) {
 			checkEncoding(t, e, `{"d": "`+text+`"}`, "000a"+hex.EncodeToString(append([]byte{byte(len(content))}, content...)))
 		}
 	}
+
 	for _, value := range []string{`1.5`, `"1.5"`, `"P1M"`, `"P"`, `"P1DT"`, `"1 mon"`, `"12:30"`, `"P999999999999D"`} {
 		checkEncoding(t, e, `{"d": `+value+`}`, `!"/d": expected`)
 	}
@@ -88,6 +89,7 @@ func FuzzInstant(f *testing.F) {
 	for _, seed := range []string{"2024-02-29T23:59:59.999999999-23:59", "0000-01-01T0:00:00,5Z", "2026-04-31T00:00:00Z"} {
 		f.Add(seed)
 	}
+
 	e := must(NewAvro(logical("long", "timestamp-micros"), nil, ""))
 	f.Fuzz(func(t *testing.T, text string) {
 		got, err := e.Append(nil, must(json.Marshal(text)), testLimit)

@@ -47,6 +47,7 @@ func TestStringsAgreeWithEncodingJSON(t *testing.T) {
 			if got, want := Valid(text), json.Valid(text); got != want {
 				t.Errorf("Valid(%q) = %v, want %v", text, got, want)
 			}
+
 			r := Reader{Text: text}
 			value, ok := r.AppendString(nil)
 			if ok && c != '\\' && string(value) != strings.Split(string(text), `"`)[1] || !ok && json.Valid(text) {

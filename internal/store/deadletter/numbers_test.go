@@ -17,6 +17,7 @@ func TestNumbers(t *testing.T) {
 			want = append(want, i*i*i)
 		}
 	}
+
 	rest := all.Without(excluded)
 	chunks := slices.Collect(rest.chunks)
 	if len(chunks) != 3 || rest.Len() != len(want) || !slices.Equal(slices.Concat(chunks...), want) {

@@ -44,12 +44,14 @@ func TestHeldRowsAreThoseOfTheOutbox(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	slices.Sort(r.rows.hashes)
 	for id, want := range map[string]bool{"renamed": true, "padded": true, "replaced": true, "order": false, "payload": false} {
 		if r.rows.Contains(id) != want {
 			t.Errorf("Contains(%q) = %v", id, !want)
 		}
 	}
+
 	if err := r.add(insertMessage(1, "7")); !errors.As(err, new(*postgres.FatalError)) {
 		t.Errorf("an insert without the id column: error %v, want a refusal", err)
 	}

@@ -32,6 +32,7 @@ func TestSlotRecordWithHorizon(t *testing.T) {
 	if err := again.merge(moved.text(), 11, true); err != nil || again.Horizon != moved.Horizon {
 		t.Errorf("stored in that cluster: got %+v and error %v; want %+v", again, err, moved)
 	}
+
 	_, err := fmt.Sscanf(want.text(), recordFormat,
 		&earlier.Slot, (*uint64)(&earlier.Confirmed), &earlier.DeletedAt, (*uint64)(&earlier.Verified), &earlier.Timeline)
 	if err != nil || earlier.Timeline != 2 {

@@ -14,6 +14,7 @@ func TestDoubtsAfterChangesOfTheTable(t *testing.T) {
 		partitioned = plain + " PARTITION BY LIST (id); CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1)"
 		rewrite     = "ALTER TABLE t ALTER n TYPE bigint"
 	)
+
 	db := harness.Postgres(t).Database(t)
 	ctx := t.Context()
 	conn := db.Connect(t)

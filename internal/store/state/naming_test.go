@@ -35,6 +35,7 @@ func TestCheckNaming(t *testing.T) {
 		if (err != nil) != (c.choices != nil) {
 			t.Errorf("%s: got %v", name, err)
 		}
+
 		for _, choice := range c.choices {
 			if !strings.Contains(fmt.Sprint(err), "ROUTER_SERVICE="+choice+" ") {
 				t.Errorf("%s: %v does not offer %s", name, err, choice)

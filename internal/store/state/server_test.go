@@ -53,6 +53,7 @@ func newRig(t *testing.T, last, after checkpoint.AfterPublish) *rig {
 	r.conn, err = postgres.Connect(ctx, o.Database, 0)
 	must(t, err)
 	t.Cleanup(func() { postgres.Close(r.conn.PgConn()) })
+
 	r.info, err = o.Inspect(ctx, r.conn)
 	must(t, err)
 	r.Table = state.For(&o)
@@ -84,6 +85,7 @@ func TestCheckSettingsAfterKeep(t *testing.T) {
 				must(t, err)
 				must(t, list.Add(ctx, func(yield func(string) error) error { return yield("1") }))
 			}
+
 			_, leavesKeep, err := r.CheckSettings(ctx, r.conn, r.info, !c.polls)
 			if errors.As(err, new(*postgres.FatalError)) != c.refused || leavesKeep == c.refused {
 				t.Errorf("CheckSettings = %v, %v; want a refusal: %v", leavesKeep, err, c.refused)
@@ -103,6 +105,7 @@ func TestOnlyTheLeaderLeavesKeep(t *testing.T) {
 			_, err := walsender.Exec(ctx, "SELECT pg_advisory_lock(1)")
 			must(t, err)
 		}
+
 		left := r.LeaveKeep(ctx, r.conn, r.info, int32(walsender.PgConn().PID()))
 		stored, err := r.ReadSettings(ctx, r.conn, r.info)
 		must(t, err)
@@ -142,6 +145,7 @@ func TestMarksInAnotherShardAreNoConsent(t *testing.T) {
 	r := newRig(t, checkpoint.Keep, checkpoint.Keep)
 	r.info.Definition.Filter = "aggregate_id::int % 2 = 1"
 	r.db.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '2', 'created', '{}')")
+
 	for _, key := range []string{"2", "1"} {
 		r.db.Exec(t, "UPDATE outbox SET published_at = now() WHERE aggregate_id = '"+key+"'")
 		if marked, err := r.MarkedByHand(t.Context(), r.conn, r.info); err != nil || marked != (key == "1") {

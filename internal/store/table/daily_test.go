@@ -23,6 +23,7 @@ func TestDay(t *testing.T) {
 	if got, ok := ParseDay(table, columns, day.Table, day.Bound); !ok || got != day {
 		t.Errorf("parsed: %+v, %v", got, ok)
 	}
+
 	for name, mutate := range map[string]func(p *outbox.Table, bound *string){
 		"another schema":      func(p *outbox.Table, _ *string) { p.Schema = "public" },
 		"another table":       func(p *outbox.Table, _ *string) { p.Name = "x" + p.Name },

@@ -37,6 +37,7 @@ func TestMatchColumns(t *testing.T) {
 				got = append(got, a.Name+"="+pairs[a.Name].Name)
 			}
 		}
+
 		if text := strings.Join(got, " "); text != c.want {
 			t.Errorf("%s: %s, want %s", c.name, text, c.want)
 		}

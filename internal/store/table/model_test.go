@@ -18,6 +18,7 @@ func TestLookupByIDRequiresIndex(t *testing.T) {
 	db.Exec(t, `CREATE TABLE outbox (id bigint, event_id uuid UNIQUE, published_at timestamptz)`)
 	box := Outbox{Table: outbox.Table{Schema: "public", Name: "outbox"}, AfterPublish: checkpoint.Mark,
 		Columns: outbox.Columns{ID: "id", EventID: "event_id", PublishedAt: "published_at"}}
+
 	for _, step := range []struct {
 		ddl  string
 		want bool

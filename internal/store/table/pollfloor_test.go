@@ -44,6 +44,7 @@ func TestPollFloorMoves(t *testing.T) {
 		want     int64
 		missed   bool
 	}
+
 	at := func(last int64) sequenceState { return sequenceState{filenode: 1, last: last} }
 	running := func(ids ...string) writers { return writers{running: ids} }
 	raised := step{sequence: at(100), first: noRow, want: 101}
@@ -80,6 +81,7 @@ func TestPollFloorMoves(t *testing.T) {
 			if s.first < found.from {
 				t.Errorf("%s, step %d: a search from %d misses row %d", name, i, found.from, s.first)
 			}
+
 			f.move(found, time.Now())
 			if f.id != s.want || f.Missed() != s.missed {
 				t.Errorf("%s, step %d: the floor is %d and missed is %t, want %d and %t", name, i, f.id, f.Missed(), s.want, s.missed)
@@ -114,6 +116,7 @@ func TestPollFloorSchedule(t *testing.T) {
 			t.Errorf("%s: step = %t, full = %t, want %t and %t", c.name, step, full, c.wantStep, c.wantFull)
 		}
 	}
+
 	f := NewPollFloor(orderedTable())
 	if step, full := f.due(now); !step || !full {
 		t.Error("a session does not begin with a full search")
@@ -121,6 +124,7 @@ func TestPollFloorSchedule(t *testing.T) {
 	if d := f.LimitWait(time.Minute, now); d != time.Minute {
 		t.Errorf("without a floor, the wait is %v", d)
 	}
+
 	f.id = 100
 	f.searchedFull = now
 	for ago, want := range map[time.Duration]time.Duration{20 * time.Second: 10 * time.Second, time.Hour: time.Second} {

@@ -20,28 +20,34 @@ func TestShardFilterIsComparedExactly(t *testing.T) {
 		if db.Text(t, "SELECT current_setting('server_version_num')::int < 150000") == "t" {
 			t.Skip("row filters require PostgreSQL 15")
 		}
+
 		db.Exec(t, `CREATE TABLE outbox (id bigint PRIMARY KEY, "My Key" varchar(9), doc jsonb, kind text, a bool, b bool);
 			CREATE PUBLICATION whole FOR TABLE outbox WHERE (a OR b AND kind IN ('x', '(y)'));
 			CREATE PUBLICATION part FOR TABLE outbox`)
+
 		o, err := NewOutbox(db.URL(), outbox.Config{Table: "outbox", Columns: outbox.Columns{ID: "id", PartitionKey: "doc.it's", AggregateID: "My Key"}},
 			checkpoint.Keep, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		o.Names = wholePublication{}
 		o.Shard = shard.ID{Index: 2, Count: 4}
 		conn := db.Connect(t)
 		if _, err := conn.Exec(t.Context(), "SET ROLE pg_monitor"); err != nil { // it has no privilege on the table
 			t.Fatal(err)
 		}
+
 		v, err := o.Describe(t.Context(), conn)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		key, err := o.ShardKeySQL(v)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		owns := o.Shard.OwnsSQL(key)
 		for filter, want := range map[string]bool{
 			v.Definition.Filter: true,

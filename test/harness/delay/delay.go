@@ -39,6 +39,7 @@ func Listen() (*Proxy, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &Proxy{listener: listener, cancel: cancel}
 	p.buffers.New = func() any { return new(segment) }
@@ -76,15 +77,18 @@ func (p *Proxy) serve(ctx context.Context, client net.Conn) {
 	if target == nil {
 		return
 	}
+
 	server, err := new(net.Dialer).DialContext(ctx, "tcp", *target)
 	if err != nil {
 		return
 	}
+
 	stop := context.AfterFunc(ctx, func() {
 		client.Close()
 		server.Close()
 	})
 	defer stop()
+
 	var directions sync.WaitGroup
 	directions.Go(func() { p.forward(server, client) })
 	p.forward(client, server)
@@ -108,6 +112,7 @@ func (p *Proxy) forward(to, from net.Conn) {
 			transit <- s
 		}
 	})
+
 	for s := range transit {
 		time.Sleep(time.Until(s.due))
 		_, _ = to.Write(s.buffer[:s.size]) // after a failure, the opposite direction closes from

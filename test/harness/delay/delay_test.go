@@ -18,17 +18,20 @@ func TestProxyDelaysAndPreservesData(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer echo.Close()
+
 	go func() {
 		if conn, err := echo.Accept(); err == nil {
 			io.CopyN(conn, conn, int64(len(sent)))
 			conn.Close()
 		}
 	}()
+
 	p, err := Listen()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	p.To(echo.Addr().String())
 	p.SetRoundTrip(roundTrip)
 	conn, err := net.Dial("tcp", p.Addr())
@@ -36,6 +39,7 @@ func TestProxyDelaysAndPreservesData(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	began := time.Now()
 	go conn.Write(sent)
 	got, err := io.ReadAll(conn)

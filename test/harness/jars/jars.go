@@ -58,10 +58,12 @@ func Find(ctx context.Context, cfg localdev.Config, p Program, fetch bool, progr
 	if err != nil {
 		return nil, fmt.Errorf("%s %w: %w", p.Name, ErrUnavailable, err)
 	}
+
 	cache, err := localdev.CacheFolder(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	in := &Install{Java: java, Folder: filepath.Join(cache, p.Folder)}
 	if in.complete() {
 		return in, nil
@@ -69,6 +71,7 @@ func Find(ctx context.Context, cfg localdev.Config, p Program, fetch bool, progr
 	if !fetch {
 		return nil, fmt.Errorf("%s %w: its jars are not fetched yet: make test fetches them", p.Name, ErrUnavailable)
 	}
+
 	unlock, err := localdev.LockFile(ctx, filepath.Join(cache, ".lock-"+p.Folder))
 	if err != nil {
 		return nil, err
@@ -77,6 +80,7 @@ func Find(ctx context.Context, cfg localdev.Config, p Program, fetch bool, progr
 	if in.complete() {
 		return in, nil // another process downloaded it while this one waited for the lock
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
 	defer cancel()
 	if err := in.fetch(ctx, cache, p, progress); err != nil {
@@ -90,11 +94,13 @@ func (in *Install) fetch(ctx context.Context, cache string, p Program, progress 
 	if err != nil {
 		return fmt.Errorf("%s %w: no mvn in PATH (install Maven)", p.Name, ErrUnavailable)
 	}
+
 	work, err := os.MkdirTemp(cache, "fetching-")
 	if err != nil {
 		return fmt.Errorf("make a folder: %w", err)
 	}
 	defer os.RemoveAll(work)
+
 	project := filepath.Join(work, "pom.xml")
 	if err := writeProject(project, p.Parts); err != nil {
 		return err
@@ -102,6 +108,7 @@ func (in *Install) fetch(ctx context.Context, cache string, p Program, progress 
 	if progress != nil {
 		progress("fetching " + p.Name + " (about 40 MB, only once)")
 	}
+
 	made := &Install{Java: in.Java, Folder: work}
 	cmd := exec.CommandContext(ctx, mvn, "-q", "-B", "-f", project, "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies",
 		"-DincludeScope=runtime", "-DoutputDirectory="+made.jars())
@@ -157,10 +164,12 @@ func findJava(ctx context.Context) (string, error) {
 		}
 		java = found
 	}
+
 	out, err := exec.CommandContext(ctx, java, "-version").CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("ask %s for its version: %w", java, err)
 	}
+
 	m := javaVersion.FindSubmatch(out)
 	if m == nil {
 		return "", fmt.Errorf("%s -version says %q", java, out)

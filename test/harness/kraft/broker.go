@@ -114,10 +114,12 @@ func New(ctx context.Context, install *Install, advertised string, opts ...Optio
 	if err != nil {
 		return nil, err
 	}
+
 	b := &Broker{install: install, dir: dir, set: settings{More: map[string]string{}}}
 	for _, o := range opts {
 		o(b)
 	}
+
 	err = b.prepare(advertised)
 	if err == nil {
 		err = b.Start(ctx)
@@ -144,6 +146,7 @@ func (b *Broker) prepare(advertised string) error {
 	if err != nil {
 		return err
 	}
+
 	b.set.Port = ports[0]
 	b.set.Controller = ports[1]
 	b.set.Advertised = advertised
@@ -184,6 +187,7 @@ func (b *Broker) Start(ctx context.Context) error {
 	if b.mu.process != nil && b.mu.process.Running() {
 		return fmt.Errorf("the broker runs already, as pid %d", b.mu.process.Pid())
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
 	log, err := os.OpenFile(b.LogPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -191,6 +195,7 @@ func (b *Broker) Start(ctx context.Context) error {
 		return fmt.Errorf("open the log: %w", err)
 	}
 	defer log.Close() // the child has its own copy
+
 	flags := append([]string{"-Xms128m", "-Xmx512m", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20",
 		"-Djava.awt.headless=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dorg.slf4j.simpleLogger.showDateTime=true"}, b.flags...)
 	cmd := exec.Command(b.install.Java, append(flags,
@@ -212,6 +217,7 @@ func (b *Broker) waitLocked(ctx context.Context) error {
 		return fmt.Errorf("make a client: %w", err)
 	}
 	defer client.Close()
+
 	for {
 		try, cancel := context.WithTimeout(ctx, 2*time.Second)
 		meta, err := kadm.NewClient(client).BrokerMetadata(try)
@@ -219,6 +225,7 @@ func (b *Broker) waitLocked(ctx context.Context) error {
 		if err == nil && len(meta.Brokers) > 0 {
 			return nil
 		}
+
 		select {
 		case <-b.mu.process.Done():
 			return fmt.Errorf("the broker ended before it answered: %v; its log is %s", b.mu.process.Err(), b.LogPath())

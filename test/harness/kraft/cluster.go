@@ -21,10 +21,12 @@ func NewCluster(ctx context.Context, install *Install, n int, opts ...Option) (_
 	if err != nil {
 		return nil, err
 	}
+
 	var voters []string
 	for i, port := range ports[n:] {
 		voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", i+1, port))
 	}
+
 	var nodes []*Broker
 	defer func() {
 		if err != nil {
@@ -33,6 +35,7 @@ func NewCluster(ctx context.Context, install *Install, n int, opts ...Option) (_
 			}
 		}
 	}()
+
 	all := strconv.Itoa(n)
 	majority := strconv.Itoa(n/2 + 1)
 	for i := range n {
@@ -40,6 +43,7 @@ func NewCluster(ctx context.Context, install *Install, n int, opts ...Option) (_
 		if err != nil {
 			return nil, err
 		}
+
 		b := &Broker{install: install, dir: dir, set: settings{Port: ports[i], Controller: ports[n+i], Data: filepath.Join(dir.Path, "data")}}
 		nodes = append(nodes, b)
 		b.set.Advertised = b.Direct()
@@ -52,6 +56,7 @@ func NewCluster(ctx context.Context, install *Install, n int, opts ...Option) (_
 			"min.insync.replicas":                      majority,
 			"transaction.state.log.min.isr":            majority,
 		}
+
 		for _, o := range opts {
 			o(b)
 		}
@@ -62,6 +67,7 @@ func NewCluster(ctx context.Context, install *Install, n int, opts ...Option) (_
 			return nil, err
 		}
 	}
+
 	var group errgroup.Group // no node answers until a majority is running
 	for _, b := range nodes {
 		group.Go(func() error { return b.Start(ctx) })

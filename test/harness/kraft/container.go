@@ -56,10 +56,12 @@ func NewContainer(ctx context.Context, engine, advertised string) (*Container, e
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Container{engine: engine, port: ports[0], advertised: advertised}
 	if advertised == "" {
 		c.advertised = c.Direct()
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, pullLimit)
 	defer cancel()
 	port := strconv.Itoa(c.port)
@@ -74,6 +76,7 @@ func NewContainer(ctx context.Context, engine, advertised string) (*Container, e
 	} {
 		args = append(args, "--env", variable)
 	}
+
 	out, err := exec.CommandContext(ctx, engine, append(args, image)...).Output()
 	if err != nil {
 		return nil, fmt.Errorf("%s create %s: %w%s", engine, image, err, stderrOf(err))
@@ -107,6 +110,7 @@ func (c *Container) Start(ctx context.Context) error {
 	if err := c.do(startLimit, "start", c.id); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
 	client, err := kgo.NewClient(kgo.SeedBrokers(c.Direct()))
@@ -114,6 +118,7 @@ func (c *Container) Start(ctx context.Context) error {
 		return fmt.Errorf("make a client: %w", err)
 	}
 	defer client.Close()
+
 	for {
 		try, cancel := context.WithTimeout(ctx, 2*time.Second)
 		meta, err := kadm.NewClient(client).BrokerMetadata(try)
@@ -121,6 +126,7 @@ func (c *Container) Start(ctx context.Context) error {
 		if err == nil && len(meta.Brokers) > 0 {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("the broker in container %s does not answer: %w", c.id, ctx.Err())

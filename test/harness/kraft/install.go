@@ -46,6 +46,7 @@ func formatNode(ctx context.Context, in *jars.Install, dir string, s settings) e
 	if err := writeProperties(properties, s); err != nil {
 		return err
 	}
+
 	cmd := exec.CommandContext(ctx, in.Java, "-XX:TieredStopAtLevel=1", "-cp", in.ClassPath(),
 		"kafka.tools.StorageTool", "format", "-t", clusterID, "-c", properties)
 	if out, err := cmd.CombinedOutput(); err != nil {

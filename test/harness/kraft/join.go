@@ -18,11 +18,13 @@ func (b *Broker) Join(ctx context.Context, id int, opts ...Option) (*Broker, err
 	if err != nil {
 		return nil, err
 	}
+
 	node := &Broker{install: b.install, dir: dir, set: settings{Controller: b.set.Controller, Data: filepath.Join(dir.Path, "data"),
 		More: map[string]string{"process.roles": "broker", "node.id": strconv.Itoa(id)}}}
 	for _, o := range opts {
 		o(node)
 	}
+
 	err = node.formatAsBroker(ctx)
 	if err == nil {
 		err = node.Start(ctx)
@@ -39,6 +41,7 @@ func (b *Broker) formatAsBroker(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	b.set.Port = ports[0]
 	b.set.Advertised = b.Direct()
 	listeners := []string{"PLAINTEXT://" + b.Direct()}

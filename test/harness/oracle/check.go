@@ -70,10 +70,12 @@ func Check(committed []Committed, consumed []Consumed) Result {
 	for i, c := range committed {
 		order[c.EventID] = i
 	}
+
 	consumed = slices.Clone(consumed)
 	slices.SortStableFunc(consumed, func(a, b Consumed) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
 	})
+
 	type stream struct{ topic, key string }
 	newest := map[stream]Consumed{} // the latest commit seen for each key and topic
 	last := map[stream]Consumed{}
@@ -84,6 +86,7 @@ func Check(committed []Committed, consumed []Consumed) Result {
 			v.Unexpected = append(v.Unexpected, r)
 			continue
 		}
+
 		s := stream{r.Topic, r.Key}
 		if !r.Replayed { // a replay publishes old events on request
 			last[s] = r
@@ -93,6 +96,7 @@ func Check(committed []Committed, consumed []Consumed) Result {
 			v.Repeated = append(v.Repeated, r)
 			continue
 		}
+
 		seen[r.EventID] = struct{}{}
 		if r.Key != committed[position].Key {
 			v.Rekeyed = append(v.Rekeyed, r)
@@ -103,11 +107,13 @@ func Check(committed []Committed, consumed []Consumed) Result {
 		}
 		newest[s] = r
 	}
+
 	for s, r := range last {
 		if r.EventID != newest[s].EventID {
 			v.Stale = append(v.Stale, r)
 		}
 	}
+
 	for _, c := range committed {
 		if _, ok := seen[c.EventID]; !ok {
 			v.Lost = append(v.Lost, c)

@@ -23,6 +23,7 @@ func Migrate(t testing.TB, db *harness.Database, publication string) outbox.Tabl
 	if err := env.ParseWithOptions(&config, env.Options{Environment: map[string]string{}}); err != nil { // the defaults
 		t.Fatal(err)
 	}
+
 	table, err := outbox.ParseTable(config.Table)
 	if err != nil {
 		t.Fatal(err)
@@ -56,6 +57,7 @@ func (l Load) Run(ctx context.Context, t testing.TB, db *harness.Database, table
 	for i := range writers {
 		writers[i] = NewWriter(t, db, table)
 	}
+
 	group, ctx := errgroup.WithContext(ctx)
 	for i, w := range writers {
 		share := l.Until / l.Writers
@@ -64,6 +66,7 @@ func (l Load) Run(ctx context.Context, t testing.TB, db *harness.Database, table
 		}
 		group.Go(func() error { return l.write(ctx, w, i, share) })
 	}
+
 	if err := group.Wait(); err != nil {
 		t.Errorf("load: %v", err)
 	}
@@ -90,6 +93,7 @@ func (l *Load) write(ctx context.Context, w *Writer, number, share int) error {
 	if l.Until > 0 && share == 0 {
 		return nil
 	}
+
 	alone := false
 	for n := 0; ctx.Err() == nil; {
 		size := l.Rows
@@ -100,10 +104,12 @@ func (l *Load) write(ctx context.Context, w *Writer, number, share int) error {
 		if share > 0 {
 			size = min(size, share-n)
 		}
+
 		events := make([]Event, size)
 		for i := range events {
 			events[i] = l.event(number, n+i)
 		}
+
 		switch err := commit(ctx, w, events); {
 		case err == nil:
 			n += size
@@ -113,6 +119,7 @@ func (l *Load) write(ctx context.Context, w *Writer, number, share int) error {
 		case errors.Is(err, ErrUnknown):
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(l.Pause):

@@ -59,11 +59,13 @@ func TestLoadKnowsWhatWasCommitted(t *testing.T) {
 	table := Migrate(t, db, harness.Name(t))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	committed := make(chan []Committed)
 	loading, enough := context.WithCancel(ctx)
 	go func() { committed <- Load{Rows: 3}.Run(loading, t, db, table) }()
 	rows := "SELECT count(*) > 30 FROM outbox WHERE id > (SELECT coalesce(max(id), 0) FROM seen)"
 	db.Exec(t, "CREATE TABLE seen (id bigint)")
+
 	for _, disturb := range []func() error{
 		func() error { return server.Control().Restart(ctx, localdev.Immediate) },
 		func() error { return server.Control().Restart(ctx, localdev.Fast) },
@@ -81,12 +83,14 @@ func TestLoadKnowsWhatWasCommitted(t *testing.T) {
 		}
 		db.Exec(t, "INSERT INTO seen SELECT max(id) FROM outbox")
 	}
+
 	enough()
 	all := <-committed
 	known := map[string]bool{}
 	for _, c := range all {
 		known[c.EventID.String()] = true
 	}
+
 	var inTable int
 	for _, event := range strings.Split(db.Text(t, "SELECT string_agg(event_id::text, ',') FROM outbox"), ",") {
 		inTable++
@@ -142,6 +146,7 @@ func TestFailedCommitIsNotCommitted(t *testing.T) {
 	if err := w.Commit(t.Context(), event); err == nil {
 		t.Error("committed")
 	}
+
 	db.Exec(t, "DROP TRIGGER refuse ON outbox")
 	if err := w.Commit(t.Context(), event); err != nil {
 		t.Error(err)

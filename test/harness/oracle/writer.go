@@ -130,6 +130,7 @@ func (w *Writer) Savepoint(ctx context.Context, kept, rolledBack []Event) error 
 		if err != nil {
 			return nil, err
 		}
+
 		inner, err := tx.Begin(ctx)
 		if err != nil {
 			return nil, fmt.Errorf("savepoint: %w", err)
@@ -149,6 +150,7 @@ func (w *Writer) transact(ctx context.Context, events []Event, write func(contex
 	if err != nil {
 		return err
 	}
+
 	id := NewID()
 	rows, err := write(ctx, tx)
 	if err == nil {
@@ -175,6 +177,7 @@ func (w *Writer) begin(ctx context.Context) (pgx.Tx, error) {
 			}
 			w.conn = conn
 		}
+
 		tx, err := w.conn.Begin(ctx)
 		if err == nil {
 			return tx, nil
@@ -206,6 +209,7 @@ func (w *Writer) commit(ctx context.Context, tx pgx.Tx, id outbox.EventID, rows 
 	if !outcome.Committed {
 		return fmt.Errorf("commit: %w", err)
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.mu.committed = append(w.mu.committed, rows...)
@@ -236,6 +240,7 @@ func (w *Writer) claim(ctx context.Context, id outbox.EventID) (inserted bool, e
 		return false, fmt.Errorf("connect: %w", err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
 	tag, err := conn.Exec(ctx, "INSERT INTO "+sentinelTable+" VALUES ($1) ON CONFLICT DO NOTHING", id)
 	if err != nil {
 		return false, fmt.Errorf("ask for the transaction: %w", err)
@@ -264,6 +269,7 @@ func (w *Writer) insert(ctx context.Context, tx pgx.Tx, events []Event) ([]Commi
 		batch.Queue(sql, rows[i].EventID, e.AggregateType, e.AggregateID, e.EventType, e.Payload, e.Headers, e.Topic, e.PartitionKey).
 			QueryRow(func(row pgx.Row) error { return row.Scan(&rows[i].RowID) })
 	}
+
 	if err := tx.SendBatch(ctx, batch).Close(); err != nil {
 		return nil, fmt.Errorf("insert: %w", err)
 	}

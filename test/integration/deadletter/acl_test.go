@@ -23,12 +23,14 @@ func TestWriteACLGrantedLate(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(kafka.Close)
+
 	as := func(user string) kgo.Opt { return kgo.SASL(plain.Auth{User: user, Pass: "secret"}.AsMechanism()) }
 	client, err := kgo.NewClient(kgo.SeedBrokers(kafka.ListenAddrs()...), as("admin"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(client.Close)
+
 	admin := kadm.NewClient(client)
 	grant := func(topic string, operation kadm.ACLOperation) {
 		acl := kadm.NewACLs().Allow("User:relay").AllowHosts().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Operations(operation)
@@ -36,6 +38,7 @@ func TestWriteACLGrantedLate(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	grant("other", kadm.OpWrite) // permits an idempotent producer
 	grant("orders", kadm.OpDescribe)
 	var checks atomic.Int64
@@ -59,6 +62,7 @@ func TestWriteACLGrantedLate(t *testing.T) {
 	if n := r.Reconnects(t); n != 0 {
 		t.Errorf("%d sessions were restarted while the ACL was missing", n)
 	}
+
 	grant("orders", kadm.OpWrite)
 	awaitDeadLetters(t, f)
 	ends, err := admin.ListEndOffsets(t.Context(), "orders")

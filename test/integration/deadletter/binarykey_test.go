@@ -36,6 +36,7 @@ func TestByteaKey(t *testing.T) {
 				f.Setenv("RELAY_AFTER_PUBLISH", "keep")
 				f.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
 			}
+
 			n := 0
 			write := func(key, topic string) {
 				n++
@@ -46,6 +47,7 @@ func TestByteaKey(t *testing.T) {
 				}
 				f.DB.Exec(t, fmt.Sprintf(sql, n, key, topic))
 			}
+
 			release := func(key string) {
 				f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_key = '"+key+"'")
 				f.Walrelay(t, 0, "dead-letter", "retry", "--key", key, "--wait", "50s")
@@ -67,6 +69,7 @@ func TestByteaKey(t *testing.T) {
 			write(`\x00fe5c`, topic)
 			awaitDeadLetters(t, f, binary+" poison", " poison", `\x41 poison`, binary+" behind", " behind")
 			fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), binary)
+
 			copies(t, f, topic, 1)
 			release(binary)
 			awaitDeadLetters(t, f, " poison", `\x41 poison`, " behind")
@@ -97,6 +100,7 @@ func TestByteaKeyFromFunctions(t *testing.T) {
 	f.DB.Exec(t, "ALTER TABLE outbox ALTER partition_key TYPE bytea USING NULL")
 	f.Walrelay(t, 0, "migrate", "up", "--functions")
 	r := f.Relay(t).Ready(t)
+
 	var want []string
 	for _, key := range []string{`\x41`, `ü\\`, ""} {
 		f.DB.Exec(t, fmt.Sprintf(`SELECT outbox_append('Order', '1', 'Created', '1', partition_key => '%[1]s');
@@ -105,6 +109,7 @@ func TestByteaKeyFromFunctions(t *testing.T) {
 			SELECT outbox_emit('Order', '1', 'Created', '3', partition_key => '%[1]s')`, key))
 		want = append(want, key+"=1", key+"=2", key+"=3")
 	}
+
 	same(t, copies(t, f, f.Service+".order.created", len(want)), want...)
 	events, err := outbox.NewAppender(outbox.Config{})
 	if err != nil {

@@ -26,6 +26,7 @@ func TestBusyKeyReadsEachDeadLetterFewTimes(t *testing.T) {
 					SELECT nextval('outbox_id_seq'), gen_random_uuid(), 'Order', %[2]s, '%[3]s', now(), %[2]s, '%[5]s.order.%[3]s', '%[4]s'
 					FROM generate_series(1, %[1]d) n`, rows, key, eventType, reason, f.Service))
 			}
+
 			busy := fmt.Sprint("'tenant-' || n % ", c.keys)
 			insert(c.others, "n", "created", "poison")
 			insert(c.each, busy, "shipped", "poison")
@@ -43,6 +44,7 @@ func TestBusyKeyReadsEachDeadLetterFewTimes(t *testing.T) {
 					t.Errorf("want at most %d", limit)
 				}
 			}
+
 			for _, args := range [][]string{{"list", "--json"}, {"show", last}, {"retry", "--dry-run", "--event-type", "shipped"}} {
 				f.Walrelay(t, 0, append([]string{"dead-letter"}, args...)...)
 				check(args[0])

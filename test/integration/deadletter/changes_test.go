@@ -24,18 +24,22 @@ func TestSchemaChangeWithDeadLetters(t *testing.T) {
 			`ALTER TABLE outbox DROP created_at, ADD tenant text, ALTER payload TYPE bytea USING convert_to(payload::text, 'UTF8'), ALTER aggregate_id TYPE text;
 			ALTER TABLE outbox RENAME id TO seq; ALTER TABLE outbox RENAME event_id TO uid; ALTER TABLE outbox RENAME payload TO body;
 			ALTER TABLE outbox RENAME headers TO meta; ALTER TABLE outbox RENAME partition_key TO customer`)
+
 		for role, column := range map[string]string{"ID": "seq", "EVENT_ID": "uid", "PAYLOAD": "body", "HEADERS": "meta", "PARTITION_KEY": "customer"} {
 			f.Setenv("OUTBOX_COLUMN_"+role, column)
 		}
+
 		r = f.Relay(t).Ready(t)
 		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, body, customer, meta, tenant) `+
 			`VALUES ('Order', '12345678', 'Created', '\x6869', 'k', '{"traceparent": "new"}', 't1')`)
 		awaitDeadLetters(t, f, "k poison", "k behind")
+
 		same(t, copies(t, f, dead, 2), `k={"a": 1} poison unroutable `+f.Service+".order.created old", "k=hi behind "+f.Service+".order.created new")
 		for i, want := range []string{"Created, 7, {\"a\": 1}", "12345678, t1, \\x6869"} {
 			id := f.DB.Text(t, "SELECT event_id FROM outbox_dead_letter WHERE letter_reason = '"+[]string{"poison", "behind"}[i]+"'")
 			fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "show", id), strings.Split(want, ", ")...)
 		}
+
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)
@@ -56,6 +60,7 @@ func TestOlderDeadLetterSchema(t *testing.T) {
 		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, body, customer, topic) `+
 			`VALUES ('Order', '1', 'Created', '1', 'k', 'no topic'), ('Order', '2', 'Created', '2', 'k', NULL)`)
 		awaitDeadLetters(t, f, "k poison", "k behind")
+
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL, letter_topic = NULL") // as an older release wrote it
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)
@@ -75,6 +80,7 @@ func TestOnlyTheSameTopicAndKeyWait(t *testing.T) {
 			('', '901', 'Created', '5', NULL), ('Order', '901', 'Created', '6', NULL), ('Order', '', 'Created', '7', 'no topic'), ('Order', '', 'Created', '8', NULL)`)
 		awaitDeadLetters(t, f, "900 poison", "900 behind", "901 poison", "901 behind", " poison", " behind")
 		f.Events(t, 2)
+
 		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic)
 			SELECT 'Order', k, 'Created', '11', t FROM (SELECT string_agg(md5(g::text), '') AS k `+
 			`FROM generate_series(1, 30000) g) k, (VALUES ('no topic'), (NULL)) t (t)`)
@@ -82,6 +88,7 @@ func TestOnlyTheSameTopicAndKeyWait(t *testing.T) {
 		if list := f.Walrelay(t, 0, "dead-letter", "list"); len(list)+len(r.Log()) > 20_000 {
 			t.Errorf("a long key is printed whole: %.300s", list)
 		}
+
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL, aggregate_type = coalesce(nullif(aggregate_type, ''), 'Order')")
 		sendRequest(t, f, "discard", "length(letter_key) > 1000")
 		sendRequest(t, f, "retry", "letter_reason = 'poison' AND letter_request IS NULL")

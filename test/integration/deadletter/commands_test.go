@@ -33,12 +33,14 @@ func TestCommands(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		f.DB.Exec(t, sql)
 		t.Cleanup(func() { f.DB.DropRole(t, role) })
 		f.Setenv("DATABASE_URL", strings.Replace(f.DB.URL(), "postgres://postgres", "postgres://"+role, 1))
 		w := f.Writer(t)
 		r := f.Relay(t).Ready(t)
 		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), "dead-letter table is empty")
+
 		commit(t, w, poison("a"), event("a"), poison("b"), event("a"), event("c"))
 		awaitDeadLetters(t, f, "a poison", "a behind", "b poison", "a behind")
 		events := w.Committed()
@@ -64,6 +66,7 @@ func TestCommands(t *testing.T) {
 		fixture.Contains(t, f.Walrelay(t, 2, "dead-letter", "discard", "--key", "b"), "--yes")
 		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--key", "b", "--yes"), "discarded  "+b)
 		awaitDeadLetters(t, f)
+
 		// Delete the retried and discarded dead letters, as the relay's cleanup does after a day.
 		f.DB.Exec(t, "DELETE FROM outbox_dead_letter WHERE letter_done_at IS NOT NULL")
 		if got := f.DB.Text(t, "SELECT string_agg(aggregate_id, ' ') FROM outbox WHERE published_at < created_at"); got != "b" {
@@ -72,6 +75,7 @@ func TestCommands(t *testing.T) {
 		if replay := strings.Fields(f.Walrelay(t, 0, "replay", "--all", "--dry-run")); !strings.Contains(strings.Join(replay, " "), "4 in all") {
 			t.Errorf("replay counts the discarded row: %q", replay)
 		}
+
 		r.Stop(t)
 		if v := f.Verify(t, without(events, 2)); v.Duplicates > 0 {
 			t.Errorf("%d events were published twice", v.Duplicates)
@@ -88,12 +92,14 @@ func TestDeletedDeadLetterUnblocksItsKey(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		commit(t, w, event("a"), poison("a"), event("a"))
 		awaitDeadLetters(t, f, "a poison", "a behind") // a poll defers these while the first event is in flight, so b could overtake them
+
 		commit(t, w, poison("b"), event("b"))
 		awaitDeadLetters(t, f, "a poison", "a behind", "b poison", "b behind")
 		f.DB.Exec(t, "DELETE FROM outbox_dead_letter WHERE letter_key = 'a' AND letter_reason = 'poison'")
 		commit(t, w, event("a"))
 		f.DB.Eventually(fixture.Within(t, time.Minute+fixture.Limit), t, "b b",
 			"SELECT string_agg(letter_key, ' ') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
+
 		commit(t, w, event("a"))
 		f.Settled(t)
 		r.Stop(t)
@@ -166,6 +172,7 @@ func TestRequestsWithoutLeader(t *testing.T) {
 		r := f.Relay(t)
 		r.Await(t, "paused: nothing is published")
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "3", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+
 		f.Walrelay(t, 0, "resume")
 		awaitDeadLetters(t, f, "a poison", "a behind")
 		r.Stop(t)
@@ -189,6 +196,7 @@ func TestPauseWithHaltPolicy(t *testing.T) {
 		fixture.Contains(t, f.Walrelay(t, 0, "pause", "--topic", topic, "--wait", "0s"), "within seconds")
 		f.Setenv("RELAY_ON_POISON", "halt")
 		fixture.Contains(t, f.Walrelay(t, 2, "pause", "--topic", topic), "RELAY_ON_POISON=halt")
+
 		commit(t, f.Writer(t), event("a"))
 		if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "walrelay resume --topic "+topic) {
 			t.Errorf("the relay exited with %v", err)

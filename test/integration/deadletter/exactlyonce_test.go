@@ -34,6 +34,7 @@ func TestKillNineWithDeadLetters(t *testing.T) {
 		w := f.Writer(t)
 		b := f.Binary(t).Ready(t)
 		load := f.StartLoad(t, oracle.Load{Rows: 3})
+
 		want := []string{"a poison"}
 		for n := range kills {
 			commit(t, w, poison("a"), event("b"), event("a"))
@@ -52,6 +53,7 @@ func TestKillNineWithDeadLetters(t *testing.T) {
 			b = f.Binary(t)
 		}
 		awaitDeadLetters(t, f)
+
 		committed := append(load.Stop(), w.Committed()...)
 		f.Settled(t)
 		b.Ready(t).Stop(t)
@@ -71,14 +73,17 @@ func TestRetriedWhileLocked(t *testing.T) {
 		if _, err := app.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
 			t.Fatal(err)
 		}
+
 		f.Walrelay(t, 0, "resume")
 		awaitDeadLetters(t, f, "a poison", "a behind")
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)
+
 		commit(t, w, event("a"), event("b"))
 		f.Events(t, 5)
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "3", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+
 		b.Kill(t)
 		b = f.Binary(t).Ready(t)
 		commit(t, w, event("a"))

@@ -28,9 +28,11 @@ func TestIncidentReadsEachDeadLetterFewTimes(t *testing.T) {
 	f.DB.Exec(t, `ALTER TABLE outbox_dead_letter SET (autovacuum_enabled = off);
 		INSERT INTO outbox_dead_letter (id, event_id, letter_reason, letter_done_at) SELECT -n, gen_random_uuid(), 'poison', now() FROM generate_series(1, 500) n;
 		ANALYZE outbox_dead_letter`)
+
 	f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic)
 		SELECT 'Junk', n, 'Created', 'not a topic' FROM generate_series(1, %d) n`, discarded))
 	f.Settled(t)
+
 	var events []oracle.Event
 	for i := range retried / 2 {
 		events = append(events, poison(strconv.Itoa(i)), event(strconv.Itoa(i)))
@@ -80,6 +82,7 @@ func TestDiscardAfterATimeout(t *testing.T) {
 		CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 			IF nextval('public.attempts') = 1 THEN RAISE query_canceled; END IF; RETURN OLD; END $$;
 		CREATE TRIGGER slow BEFORE DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION slow()`)
+
 	f.Binary(t).Ready(t)
 	commit(t, f.Writer(t), poison("a"))
 	awaitDeadLetters(t, f, "a poison")
@@ -120,6 +123,7 @@ func TestLimitsOfALargeTable(t *testing.T) {
 	f := fixture.New(t, fixture.Set("RELAY_MEMORY_LIMIT", "32MiB"))
 	f.DB.Exec(t, `DROP INDEX outbox_dead_letter_letter_idx1, outbox_dead_letter_letter_idx2, outbox_dead_letter_letter_key_idx;
 		UPDATE pg_index SET indisvalid = false, indisready = false WHERE indrelid = 'outbox_dead_letter'::regclass AND indexprs IS NOT NULL`)
+
 	for first := 1; first < rows; first += rows / 6 {
 		f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox_dead_letter (id, event_id, letter_key, letter_reason, letter_position, letter_error)
 			SELECT n, md5(n::text)::uuid, n, 'poison', '1/' || to_hex(n) || '/0', repeat('x', 250) FROM generate_series(%d, %d) n`, first, first+rows/6-1))
@@ -137,10 +141,12 @@ func TestLimitsOfALargeTable(t *testing.T) {
 		keys, _, err := store.BlockedKeys(t.Context(), conn, schema, survey, nil, deadletter.KeyLimitFor(f.Config(t).Relay.MemoryLimit))
 		return keys.Len(), err
 	}
+
 	found := finding(t, f, "blocked keys")
 	if _, err := loadKeys(); found.Status != "fail" || err == nil || !strings.Contains(err.Error(), found.Fix[0].Text) {
 		t.Fatalf("doctor reports %+v, and a session %v", found, err)
 	}
+
 	name, value, _ := strings.Cut(found.Fix[0].Text, "=")
 	f.Setenv(name, value)
 	if keys, err := loadKeys(); keys != rows || err != nil || finding(t, f, "blocked keys").Status != "" {
@@ -161,15 +167,18 @@ func openStore(t *testing.T, f *fixture.Fixture) (deadletter.Store, *pgx.Conn, d
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	v, err := o.Describe(t.Context(), conn)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	store := deadletter.For(&o)
 	schema, why, err := store.ReadSchema(t.Context(), conn, v)
 	if err != nil || why != "" {
 		t.Fatal(why, err)
 	}
+
 	survey, err := store.Survey(t.Context(), conn, schema, context.Context.Err)
 	if err != nil {
 		t.Fatal(err)
@@ -188,12 +197,14 @@ func TestIndexesChangeNoResult(t *testing.T) {
 			(ARRAY['a', 'b', 'c'])[random() * 3], (ARRAY['poison', 'behind', 'paused'])[1 + n % 3], (ARRAY['retry', 'discard'])[random() * 8],
 			CASE WHEN random() < 0.1 THEN now() END, CASE WHEN n > 2000 AND n % 20 = 0 THEN '{"key_unknown": true}'::json END
 		FROM generate_series(1, 2500) n`)
+
 	// The keys "busy 0" to "busy 39" have that many blockers of one topic. The first of another topic comes much later.
 	f.DB.Exec(t, `INSERT INTO outbox_dead_letter (letter, id, event_id, letter_key, letter_topic, letter_reason) OVERRIDING SYSTEM VALUE
 		SELECT n - 5000, -n, gen_random_uuid(), 'busy ' || n % 40,
 			CASE WHEN n / 40 < n % 40 THEN 'a' WHEN n % 997 > 0 THEN 'b' END,
 			CASE WHEN n / 40 < n % 40 OR n % 101 = 0 OR n % 997 = 0 THEN 'poison' ELSE 'behind' END
 		FROM generate_series(1, 4000) n`)
+
 	output := func(binary string) (text string) {
 		for _, command := range []string{"list --json", "retry --dry-run --topic a", "discard --dry-run --reason poison --limit 300"} {
 			b := fixture.Program(t, binary, f.Environ(), strings.Fields("dead-letter "+command)...)
@@ -202,6 +213,7 @@ func TestIndexesChangeNoResult(t *testing.T) {
 			}
 			text += b.Log()
 		}
+
 		store, conn, schema, survey := openStore(t, f)
 		topics, rows, err := store.Publishable(t.Context(), conn, schema, survey, true, []string{"c"})
 		if err != nil {

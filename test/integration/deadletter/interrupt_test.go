@@ -13,14 +13,17 @@ func TestInterruptedCommandReportsItsRequest(t *testing.T) {
 	if signal.Ignored(os.Interrupt) { // as in a background job, whose commands would inherit that
 		signal.Notify(make(chan os.Signal, 1), os.Interrupt)
 	}
+
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
 	r := f.Relay(t).Ready(t)
 	commit(t, f.Writer(t), poison("a"))
 	awaitDeadLetters(t, f, "a poison")
+
 	f.Walrelay(t, 0, "pause", "--topic", "orders")
 	const lockSQL = "SELECT format('SELECT pg_advisory_lock(%s)', CASE objsubid WHEN 1 THEN (classid::bigint << 32 | objid::bigint)::text " +
 		"ELSE classid::int || ', ' || objid::int END) FROM pg_locks JOIN pg_database d ON d.oid = database " +
 		"WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND datname = current_database()"
+
 	lead := f.DB.Text(t, lockSQL)
 	r.Stop(t)
 	if _, err := f.DB.Connect(t).Exec(t.Context(), lead); err != nil { // a leader that never applies a request
@@ -37,6 +40,7 @@ func TestInterruptedCommandReportsItsRequest(t *testing.T) {
 		}
 		fixture.Contains(t, b.Log(), want)
 	}
+
 	interrupt("outbox_dead_letter WHERE letter_request = 'retry'", "still in effect", "dead-letter", "retry")
 	interrupt("outbox_dead_letter WHERE letter_request = 'discard'", "still in effect", "dead-letter", "discard", "--key", "a", "--yes")
 	interrupt("walrelay_state WHERE pause_asked", "still in effect", "resume", "--topic", "orders")

@@ -72,6 +72,7 @@ func without(all []oracle.Committed, indexes ...int) (rest []oracle.Committed) {
 	for _, i := range indexes {
 		gone[i] = true
 	}
+
 	for i, c := range all {
 		if !gone[i] {
 			rest = append(rest, c)

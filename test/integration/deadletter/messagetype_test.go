@@ -13,6 +13,7 @@ func setTypes(t *testing.T, f *fixture.Fixture, table, from, to string) {
 	if from == to {
 		return
 	}
+
 	f.DB.Exec(t, "ALTER TABLE "+table+" DROP CONSTRAINT IF EXISTS outbox_headers_check")
 	using := "%[2]s::text::%[3]s"
 	if to == "bytea" {
@@ -20,6 +21,7 @@ func setTypes(t *testing.T, f *fixture.Fixture, table, from, to string) {
 	} else if from == "bytea" {
 		using = "convert_from(%[2]s, 'UTF8')::%[3]s"
 	}
+
 	for _, column := range []string{"payload", "headers", "partition_key"} {
 		typ := to
 		if column == "partition_key" && to == "jsonb" {
@@ -81,6 +83,7 @@ func TestMessageKeepsItsBytesAcrossAChangeOfType(t *testing.T) {
 					want = append(want, value+"="+value)
 				}
 			}
+
 			f.DB.Exec(t, "SELECT outbox_emit('Order', 'edited', 'Created', '1'::text)")
 			want = append(want, "edited=2")
 			await := func() {
@@ -95,6 +98,7 @@ func TestMessageKeepsItsBytesAcrossAChangeOfType(t *testing.T) {
 			setTypes(t, f, "outbox_dead_letter", c.before.letters, c.after.letters)
 			r = f.Relay(t).Ready(t)
 			await()
+
 			f.Walrelay(t, 0, "dead-letter", "show", f.DB.Text(t, "SELECT event_id FROM outbox_dead_letter ORDER BY letter DESC OFFSET 1 LIMIT 1"))
 			f.DB.Exec(t, "UPDATE outbox_dead_letter SET payload = '2' WHERE aggregate_id = 'edited'")
 			f.Walrelay(t, 0, "resume", "--topic", topic)
@@ -124,6 +128,7 @@ func TestReleasedMessageAcrossAChangeOfType(t *testing.T) {
 			if c.from == "jsonb" {
 				stored = fmt.Sprintf("%q", stored)
 			}
+
 			f.DB.Exec(t, `UPDATE outbox_dead_letter SET payload = NULL, letter_rest = '{"columns": {"payload": `+stored+`}}'`)
 			setTypes(t, f, "outbox", "jsonb", c.to)
 			setTypes(t, f, "outbox_dead_letter", "jsonb", c.to)

@@ -30,12 +30,14 @@ func TestMissingTopicDoesNotBlockOthers(t *testing.T) {
 		createTopic(t, f, "there")
 		w := f.Writer(t)
 		r := f.Relay(t).Ready(t)
+
 		const rounds = 50
 		for range rounds {
 			commit(t, w, to(f, "missing", "a"), to(f, "there", "a"), to(f, "missing", "b"), to(f, "there", "b"))
 		}
 		f.Events(t, 2*rounds)
 		r.Await(t, "topic cannot be written to")
+
 		createTopic(t, f, "missing")
 		commit(t, w, to(f, "missing", "a"), to(f, "there", "a"))
 		f.Settled(t)
@@ -74,6 +76,7 @@ func TestMissingTopicTimesOut(t *testing.T) {
 		commit(t, w, to(f, "missing", "a"), to(f, "there", "b"), to(f, "missing", "a"), to(f, "missing", "c"))
 		f.Events(t, 1)
 		awaitDeadLetters(t, f, "a poison", "a behind", "c poison")
+
 		commit(t, w, to(f, "there", "b"), to(f, "there", "a"))
 		f.Events(t, 3) // key a is not blocked on the other topic
 		awaitDeadLetters(t, f, "a poison", "a behind", "c poison")
@@ -95,10 +98,12 @@ func TestPoisonAfterMissingTopic(t *testing.T) {
 		huge := to(f, "missing", "a")
 		huge.Payload = `"` + strings.Repeat("x", 4_200_000) + `"`
 		commit(t, w, to(f, "missing", "a"), huge, to(f, "missing", "a"))
+
 		for n := range 3 { // force several polls
 			commit(t, w, to(f, "there", "b"))
 			f.Events(t, n+1)
 		}
+
 		createTopic(t, f, "missing")
 		awaitDeadLetters(t, f, "a poison", "a behind")
 		sendRequest(t, f, "discard", "letter_reason = 'poison'")
@@ -122,6 +127,7 @@ func TestTopicAppearsAfterARestart(t *testing.T) {
 	r.Stop(t)
 	r = f.Relay(t).Ready(t)
 	r.Await(t, "topic cannot be written to")
+
 	createTopic(t, f, "late")
 	awaitDeadLetters(t, f, "b poison", "c poison")
 	if n := r.Reconnects(t); n != 1 {

@@ -15,6 +15,7 @@ func TestServiceOwnsTheNameOfTheDeadLetterTable(t *testing.T) {
 		CREATE TABLE outbox (id bigserial PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload jsonb, topic text, published_at timestamptz);
 		CREATE TABLE outbox_dead_letter (LIKE outbox, reason failure);
 		ALTER TABLE outbox_dead_letter ENABLE ROW LEVEL SECURITY`)
+
 	const (
 		problem       = "is not walrelay's dead-letter table"
 		insertSQL     = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', 'a', 'Changed', '{}', "
@@ -47,6 +48,7 @@ func TestServiceOwnsTheNameOfTheDeadLetterTable(t *testing.T) {
 	halting := f.Binary(t).Ready(t)
 	f.DB.Exec(t, insertSQL+"NULL)")
 	f.Settled(t)
+
 	f.Walrelay(t, 0, "audit", "--event-id", "1")
 	f.DB.Exec(t, insertSQL+"'not a topic')")
 	if code := halting.Code(t); code != 1 || strings.Contains(halting.Log(), "is damaged") {

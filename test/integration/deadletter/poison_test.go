@@ -19,6 +19,7 @@ func TestPoisonRowIsDeadLettered(t *testing.T) {
 		f.Events(t, 3)
 		f.Settled(t)
 		r.Await(t, "row dead-lettered")
+
 		got := f.DB.Text(t, "SELECT letter_code || ' ' || (letter_error LIKE '%not a topic%') FROM outbox_dead_letter WHERE letter_reason = 'poison'")
 		if got != "unroutable true" {
 			t.Errorf("dead letter has code and error match %q", got)
@@ -31,9 +32,11 @@ func TestPoisonRowIsDeadLettered(t *testing.T) {
 		if keys := r.Metric(t, "walrelay_keys_parked"); keys != 1 {
 			t.Errorf("%v keys are blocked, want 1", keys)
 		}
+
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_reason = 'poison'")
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)
+
 		commit(t, w, event("a"))
 		f.Settled(t)
 		r.Stop(t)
@@ -51,20 +54,24 @@ func TestRetryAndDiscard(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		commit(t, w, poison("a"), event("a"), poison("a"), event("a"), poison("c"))
 		awaitDeadLetters(t, f, "a poison", "a behind", "a behind", "a behind", "c poison")
+
 		sendRequest(t, f, "retry", "letter_key = 'a' AND letter_reason = 'poison'")
 		r.Await(t, "dead letters still cannot be published")
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2", "SELECT letter_attempts FROM outbox_dead_letter WHERE letter_key = 'a' ORDER BY letter LIMIT 1")
 		awaitDeadLetters(t, f, "a poison", "a behind", "a behind", "a behind", "c poison")
+
 		sendRequest(t, f, "retry", "letter = (SELECT max(letter) FROM outbox_dead_letter WHERE letter_key = 'a')")
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
 			"0", "SELECT count(*) FROM outbox_dead_letter WHERE letter_request IS NOT NULL AND letter_done_at IS NULL")
 		awaitDeadLetters(t, f, "a poison", "a behind", "a behind", "a behind", "c poison")
+
 		sendRequest(t, f, "discard", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f, "a poison", "a behind") // the third row cannot be published either
 		sendRequest(t, f, "discard", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)
 		f.Settled(t)
 		r.Stop(t)
+
 		// Cleanup deletes old published or discarded dead letters, except the newest: the relay relies on
 		// that row to detect whether PostgreSQL has lost commits.
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET letter_done_at = now() - interval '25 hours'")
@@ -103,6 +110,7 @@ func TestKindsOfPoison(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		commit(t, w, large, huge, headers, event("sound"))
 		f.Settled(t)
+
 		got := f.DB.Text(t, "SELECT string_agg(letter_key || ' ' || letter_code || ' ' || octet_length(payload::text), ', ' ORDER BY letter) FROM outbox_dead_letter")
 		if want := "large too_large 1100002, huge too_large 4200002"; !strings.HasPrefix(got, want) {
 			t.Errorf("held: %s, want %s", got, want)
@@ -121,6 +129,7 @@ func TestDeletedRowsAreDeadLettered(t *testing.T) {
 			for _, table := range []string{"outbox", "outbox_dead_letter"} {
 				f.DB.Exec(t, "ALTER TABLE "+table+` ADD notes text[], ADD "the amount" numeric, ADD scan bytea`)
 			}
+
 			r := f.Relay(t).Ready(t)
 			for _, row := range []string{"1, 'a', 'not a topic'", "2, 'a', NULL", "3, 'b', NULL", "4, 'a', NULL"} {
 				f.DB.Exec(t, `BEGIN; INSERT INTO outbox ("the amount", aggregate_id, topic, aggregate_type, event_type, payload, notes, scan)
@@ -134,9 +143,11 @@ func TestDeletedRowsAreDeadLettered(t *testing.T) {
 				`{"big": 9007199254740993, "price": 1.10} {a,NULL,"b c"} 1 \x00ff`; got != want {
 				t.Errorf("the letter has %s, want %s", got, want)
 			}
+
 			f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 			sendRequest(t, f, "retry", "letter_reason = 'poison'")
 			awaitDeadLetters(t, f)
+
 			var rows []string // event ids in offset order
 			for _, record := range f.Events(t, 4) {
 				if string(record.Key) == "a" {
@@ -144,6 +155,7 @@ func TestDeletedRowsAreDeadLettered(t *testing.T) {
 					rows = append(rows, string(id))
 				}
 			}
+
 			if got, want := strings.Join(rows, " "), f.DB.Text(t, "SELECT string_agg(event_id::text, ' ' ORDER BY id) FROM outbox_dead_letter"); got != want {
 				t.Errorf("events %s, want %s", got, want)
 			}
@@ -160,6 +172,7 @@ func TestARemovedHugeRowHalts(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	f.DB.Exec(t, `BEGIN; INSERT INTO outbox (aggregate_id, event_type, aggregate_type, payload) `+
 		`VALUES ('a', 'huge', 'Order', to_jsonb(repeat('x', 4200000))); DELETE FROM outbox; COMMIT`)
+
 	err := r.Wait(t)
 	for _, want := range []string{"more than the limit", "has deleted the row", "pg_replication_slot_advance('" + f.Slot + "', pg_lsn '0/"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -188,6 +201,7 @@ func TestDiscardDuringRetry(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		commit(t, w, poison("a"), event("a"))
 		awaitDeadLetters(t, f, "a poison", "a behind")
+
 		f.DB.Exec(t, `CREATE FUNCTION operator() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 				UPDATE outbox_dead_letter SET letter_request = 'discard' WHERE letter_done_at IS NULL;
 				PERFORM pg_notify('walrelay_' || 'outbox'::regclass::oid::bigint || '_ask', '');
@@ -196,6 +210,7 @@ func TestDiscardDuringRetry(t *testing.T) {
 			CREATE TRIGGER operator AFTER UPDATE ON outbox_dead_letter `+
 			`FOR EACH ROW WHEN (old.letter_reason = 'poison' AND old.letter_done_at IS NULL AND new.letter_done_at IS NOT NULL) EXECUTE FUNCTION operator();
 			UPDATE outbox_dead_letter SET topic = NULL`)
+
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)
 		r.Await(t, "discarded dead letters")
@@ -213,9 +228,11 @@ func TestRequestWhileARowIsLocked(t *testing.T) {
 		if _, err := app.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
 			t.Fatal(err)
 		}
+
 		r := f.Relay(t).Ready(t)
 		commit(t, w, poison("a"))
 		awaitDeadLetters(t, f, "a poison")
+
 		sendRequest(t, f, "discard", "true")
 		awaitDeadLetters(t, f)
 		if _, err := app.Exec(t.Context(), "COMMIT"); err != nil {
@@ -236,12 +253,14 @@ func TestRetryDuringRetry(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		commit(t, w, poison("a"), event("a"))
 		awaitDeadLetters(t, f, "a poison", "a behind")
+
 		f.DB.Exec(t, `CREATE FUNCTION operator() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 				new.topic := NULL;
 				new.letter_request := 'retry';
 				RETURN new;
 			END $$;
 			CREATE TRIGGER operator BEFORE UPDATE ON outbox_dead_letter FOR EACH ROW WHEN (new.letter_attempts > old.letter_attempts) EXECUTE FUNCTION operator()`)
+
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)
 		f.Settled(t)

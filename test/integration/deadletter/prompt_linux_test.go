@@ -22,10 +22,12 @@ func openTerminal(t *testing.T) (user, program *os.File) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { user.Close() })
+
 	number, err := unix.IoctlGetUint32(int(user.Fd()), unix.TIOCGPTN)
 	if err := errors.Join(err, unix.IoctlSetPointerInt(int(user.Fd()), unix.TIOCSPTLCK, 0)); err != nil {
 		t.Fatal(err)
 	}
+
 	program, err = os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -41,11 +43,13 @@ func TestDiscardCoversTheConfirmedRows(t *testing.T) {
 	f := fixture.New(t)
 	f.UseRelayRole(t)
 	f.Relay(t).Ready(t)
+
 	write := func(aggregate string, rows int) {
 		f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic)
 			SELECT '%s', gen_random_uuid(), 'Created', 'not a topic' FROM generate_series(1, %d)`, aggregate, rows))
 		f.Settled(t)
 	}
+
 	write("Order", 1)
 	write("Junk", counted)
 	f.DB.Exec(t, `CREATE TABLE requests (xid xid8);
@@ -65,10 +69,12 @@ func TestDiscardCoversTheConfirmedRows(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	shows := func(text string) {
 		t.Helper()
 		fixture.Await(t, "the terminal shows "+text, func() bool { return strings.Contains(screen.String(), text) })
 	}
+
 	shows(fmt.Sprint("Type ", counted))
 	write("Junk", 10)
 	f.DB.Exec(t, "UPDATE outbox_dead_letter SET aggregate_type = 'Junk' WHERE aggregate_type = 'Order'")
@@ -81,6 +87,7 @@ func TestDiscardCoversTheConfirmedRows(t *testing.T) {
 	if n := strings.Count(stdout.String(), `"outcome":"discarded"`); n != counted || strings.Contains(stdout.String(), `"request"`) {
 		t.Errorf("the command has printed %d rows, want %d as they were before the request", n, counted)
 	}
+
 	got := f.DB.Text(t, `SELECT format('%s to %s in %s', min(id), max(id), (SELECT count(DISTINCT xid) FROM requests))
 		FROM outbox_dead_letter WHERE letter_request = 'discard'`)
 	if want := fmt.Sprintf("2 to %d in 1", counted+1); got != want {

@@ -18,12 +18,14 @@ func TestBackgroundRelease(t *testing.T) {
 		for i := range 100 {
 			backlog = append(backlog, event(strconv.Itoa(i%2)))
 		}
+
 		fixture.Commit(t, w, backlog...)
 		f.Settled(t)
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		commit(t, w, event("0"))
 		r.Await(t, "publishing dead letters in the background")
+
 		commit(t, w, event("0"), event("1"), event("2"))
 		f.Settled(t)
 		awaitDeadLetters(t, f)

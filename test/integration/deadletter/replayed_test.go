@@ -23,6 +23,7 @@ func TestReplayedDeadLetterStaysUnpublished(t *testing.T) {
 				f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_key = '"+key+"'")
 				sendRequest(t, f, "retry", "letter_key = '"+key+"'")
 			}
+
 			streamAndStop(t, f)
 			commit(t, w, poison("a"), poison("b"))
 			unlock := lockOutboxRows(t, f, "aggregate_id = 'a'")
@@ -45,6 +46,7 @@ func TestReplayedDeadLetterStaysUnpublished(t *testing.T) {
 			relay = f.Binary(t)
 			f.Settled(t)
 			awaitDeadLetters(t, f, "a poison")
+
 			repair("a")
 			awaitDeadLetters(t, f)
 			relay.Stop(t)
@@ -72,18 +74,22 @@ func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
 	sendRequest(t, f, "discard", "id = 1")
 	relay = f.Binary(t)
 	f.Settled(t)
+
 	const waiting = "SELECT string_agg(id::text, ' ' ORDER BY letter) FROM outbox_dead_letter WHERE letter_done_at IS NULL"
 	if got := f.DB.Text(t, waiting); got != "1 2 3 4" {
 		t.Errorf("the dead letters of rows %s wait, want 1 2 3 4", got)
 	}
+
 	sendRequest(t, f, "discard", "id IN (1, 3)")
 	awaitDeadLetters(t, f)
 	relay.Stop(t)
+
 	var ids []string
 	for _, r := range f.Events(t, 2) {
 		id, _ := harness.HeaderOf(r, "event_id")
 		ids = append(ids, id)
 	}
+
 	want := f.DB.Text(t, "SELECT string_agg(event_id::text, ' ' ORDER BY n) FROM unnest('{2,2,4}'::int[]) WITH ORDINALITY r (id, n) JOIN outbox USING (id)")
 	if got := strings.Join(ids, " "); got != want {
 		t.Errorf("Kafka has the events %s, want %s", got, want)
@@ -100,6 +106,7 @@ func TestHaltingRelaySkipsCompletedDeadLetters(t *testing.T) {
 	unlock := lockOutboxRows(t, f, "aggregate_id = 'a'")
 	relay := f.Binary(t)
 	awaitDeadLetters(t, f, "a poison", "b poison")
+
 	f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_key = 'b'")
 	sendRequest(t, f, "retry", "letter_key = 'b'")
 	awaitDeadLetters(t, f, "a poison")
@@ -130,6 +137,7 @@ func TestRefusedRelayWithOtherColumnsKeepsThePosition(t *testing.T) {
 	unlock := lockOutboxRows(t, f, "aggregate_id = 'a'") // keeps the transaction unconfirmed
 	relay := f.Binary(t)
 	awaitDeadLetters(t, f, "a poison", "c poison")
+
 	relay.Kill(t)
 	unlock()
 	// The kill should precede the next write of the progress at any speed.
@@ -176,6 +184,7 @@ func TestRowDeletedAheadOfTheProgressIsNotReplayed(t *testing.T) {
 	f.Confirmed(t)
 	relay.Stop(t)
 	fixture.Contains(t, relay.Log(), "handover complete")
+
 	copies := 0
 	for _, r := range f.Events(t, 2) {
 		if string(r.Key) == "b" {

@@ -29,6 +29,7 @@ func TestRetriedDeadLetterStaysNewest(t *testing.T) {
 	fixture.Await(t, "the slot is released", func() bool {
 		return f.DB.Text(t, "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active") == "0"
 	})
+
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+slot+"')")
 	copySlot(slot+"_old", slot)
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+slot+"_old')")

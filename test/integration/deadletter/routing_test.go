@@ -46,11 +46,13 @@ func TestReleaseKeepsOrderWithHeaderSetting(t *testing.T) {
 		f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 			SELECT 'Order', '42', 'Created', to_jsonb(n) FROM generate_series(1, %d) n`, backlog))
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, fmt.Sprint(backlog), "SELECT count(*) FROM outbox_dead_letter")
+
 		f.Walrelay(t, 0, "resume", "--topic", topic, "--wait", "0s")
 		r.Await(t, "publishing dead letters in the background")
 		for n := backlog + 1; n <= backlog+later; n++ {
 			insert(t, f, fmt.Sprintf("'%d'", n))
 		}
+
 		for i, value := range values(t, f, backlog+later) {
 			if value != fmt.Sprint(i+1) {
 				t.Fatalf("event %s is in position %d", value, i+1)
@@ -72,11 +74,13 @@ func TestPausedRowKeepsItsRecord(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		insert(t, f, "'null'")
 		f.Events(t, 1)
+
 		f.Walrelay(t, 0, "pause", "--topic", f.Service+".eu")
 		insert(t, f, "'null'")
 		awaitDeadLetters(t, f, "42 paused")
 		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list", "--key", "42    "), "1 row of 1 key")
 		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--key", "43", "--dry-run"), "no dead-lettered row matches")
+
 		f.Walrelay(t, 0, "resume", "--topic", f.Service+".eu")
 		for _, record := range f.Events(t, 2) {
 			got := fmt.Sprintf("%s [%s] %s", record.Topic, record.Key, record.Value)
@@ -120,6 +124,7 @@ func TestEscapedNULDoesNotStopDeadLetters(t *testing.T) {
 		r = f.Relay(t).Ready(t)
 		insert(t, f, `'{"order":"a\u0000","n":2}'`)
 		awaitReasons(t, f, "poison poison behind")
+
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 		f.Walrelay(t, 0, "dead-letter", "retry")
 		same(t, values(t, f, 3), `{"order":"a\u0000"}`, `{"order":"b","note":"\u0000"}`, `{"order":"a\u0000","n":2}`)
@@ -134,11 +139,13 @@ func TestDeletedRowIsRebuiltExactly(t *testing.T) {
 	f.DB.Exec(t, `ALTER TABLE outbox ADD tags text[] DEFAULT array['a"b', 'c\d', ''], ALTER partition_key SET DEFAULT ''`)
 	r := f.Relay(t).Ready(t)
 	f.Walrelay(t, 0, "pause", "--topic", f.Service+".order.created")
+
 	payloads := []string{"null", ` {"a":  "\u0000", "a": "\\\""} `, `"text"`}
 	for _, payload := range payloads {
 		f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '42', 'Created', '"+payload+"'); DELETE FROM outbox")
 	}
 	awaitReasons(t, f, "paused paused paused")
+
 	f.Walrelay(t, 0, "resume", "--topic", f.Service+".order.created")
 	same(t, values(t, f, 3), payloads...)
 	record := f.Events(t, 3)[0]
@@ -169,6 +176,7 @@ func TestUnknownKeyBlocksItsTopic(t *testing.T) {
 				same(t, values(t, f, 1), `{"order":"a","user":1}`)
 				f.Walrelay(t, 1, "dead-letter", "retry")
 				awaitReasons(t, f, "poison behind behind")
+
 				f.DB.Exec(t, `UPDATE outbox_dead_letter SET payload = '{"order":"a"}' WHERE letter_reason = 'poison'`)
 				f.Walrelay(t, 0, "dead-letter", "retry")
 				same(t, values(t, f, 4)[1:], `{"order":"a"}`, `{"order":"a","n":2}`, `{"order":"b"}`)
@@ -186,6 +194,7 @@ func TestDeadLettersFollowTheCurrentKey(t *testing.T) {
 			f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, partition_key, payload)
 				VALUES ('Order', '%s', 'Created', '%s', to_jsonb(repeat('x', %d)))`, aggregate, partition, size))
 		}
+
 		f.Setenv("ROUTER_TOPIC", f.Service+".orders")
 		r := f.Relay(t).Ready(t)
 		write("a", "p", 2_000_000)
@@ -207,11 +216,13 @@ func TestWaitingDeadLettersAreNotIgnored(t *testing.T) {
 		commit(t, f.Writer(t), poison("a"))
 		awaitDeadLetters(t, f, "a poison")
 		r.Stop(t)
+
 		refused := func(want string) {
 			t.Helper()
 			fixture.Contains(t, fmt.Sprint(f.Relay(t).Wait(t)), "dead letters wait in", want)
 			fixture.Contains(t, f.Walrelay(t, 1, "doctor"), "dead letters wait in")
 		}
+
 		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter RENAME letter_rest TO letter_other; ALTER TABLE outbox ADD region text")
 		f.Setenv("ROUTER_HEADERS", "region")
 		refused(`cannot store the column "region"`)
@@ -248,6 +259,7 @@ func TestUnsendableRowBlocksItsExactKey(t *testing.T) {
 	insert(t, f, "chr(129)") // undefined in this encoding
 	insert(t, f, "'2'")
 	awaitReasons(t, f, "poison behind")
+
 	same(t, []string{f.DB.Text(t, "SELECT bool_and(letter_key = partition_key)::text FROM outbox_dead_letter")}, "true")
 	f.Walrelay(t, 1, "dead-letter", "retry")
 	f.DB.Exec(t, "UPDATE outbox_dead_letter SET payload = '1' WHERE letter_reason = 'poison'")

@@ -30,15 +30,18 @@ func TestCommandsOnOtherTables(t *testing.T) {
 				quote := strings.NewReplacer("'", "''")
 				first := c.ids[0]
 				second := c.ids[1]
+
 				for _, id := range c.ids {
 					f.DB.Exec(t, "INSERT INTO messages (id, aggregate_id, payload, topic) VALUES ('"+quote.Replace(id)+"', 'key "+quote.Replace(id)+"', '{}', 'not a topic')")
 				}
 				awaitDeadLetters(t, f, "key "+first+" poison", "key "+second+" poison")
 				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), first, second, "unroutable", "2 rows of 2 keys")
+
 				var one struct {
 					Event string `json:"event_id"`
 					Row   any    `json:"row"`
 				}
+
 				text := f.Walrelay(t, 0, "dead-letter", "list", "--json", "--event-id", first)
 				if json.Unmarshal([]byte(text), &one) != nil || one.Event != first || one.Row == nil {
 					t.Errorf("%q is not the row %q", text, first)
@@ -47,6 +50,7 @@ func TestCommandsOnOtherTables(t *testing.T) {
 					fixture.Contains(t, f.Walrelay(t, 2, "dead-letter", "list", "--event-id", c.wrong), "is not an event id")
 				}
 				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "show", "--", first), "unroutable", " = '"+quote.Replace(first)+"'")
+
 				f.DB.Exec(t, "UPDATE messages_dead_letter SET topic = NULL WHERE id = '"+quote.Replace(first)+"'")
 				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "retry", "--event-id", first), "published  "+first)
 				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--yes", "--event-id", second), "discarded  "+second)

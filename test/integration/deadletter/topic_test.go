@@ -94,6 +94,7 @@ func TestDeadLetterTopicIsMissing(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		create(f.Service + ".order.created")
 		b := f.Binary(t).Ready(t)
 		commit(t, f.Writer(t), event("b"), poison("a"), event("a"), event("b"))
@@ -106,6 +107,7 @@ func TestDeadLetterTopicIsMissing(t *testing.T) {
 		if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox_dead_letter WHERE letter_reason = 'poison' FOR UPDATE"); err != nil {
 			t.Fatal(err)
 		}
+
 		create(topic)
 		r := f.Relay(t)
 		blocked := "a={} behind " + f.Service + ".order.created"

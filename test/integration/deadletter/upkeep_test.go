@@ -43,6 +43,7 @@ func TestDiscardWithASlowDelete(t *testing.T) {
 		immediate = "CREATE TRIGGER slow AFTER DELETE ON outbox"
 		deferred  = "CREATE CONSTRAINT TRIGGER slow AFTER DELETE ON outbox INITIALLY DEFERRED"
 	)
+
 	for _, c := range []struct {
 		name, mode, trigger string
 		rows                int
@@ -73,6 +74,7 @@ func TestDiscardWithASlowDelete(t *testing.T) {
 				sendRequest(t, f, "discard", "true")
 				awaitText(t, f, "0", openSQL)
 			}
+
 			discard("Slow", c.rows)
 			commit(t, f.Writer(t), event("healthy"))
 			f.Events(t, 1)

@@ -41,6 +41,7 @@ func TestBrokerOutage(t *testing.T) {
 	if r.Relay.Ready() == nil {
 		t.Error("the relay is ready without a broker")
 	}
+
 	reading.restart(t)
 	full.restart(t)
 	<-back
@@ -92,6 +93,7 @@ func (s *stopping) restart(t *testing.T) {
 	if err := s.server.Control().Stop(fixture.Within(t, fixture.Limit), localdev.Fast); err != nil {
 		t.Fatal(err)
 	}
+
 	took := time.Since(began)
 	t.Logf("PostgreSQL stopped in %v, with %d rows in flight and Kafka unavailable", took.Round(time.Millisecond), n)
 	if took > stopLimit {

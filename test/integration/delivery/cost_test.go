@@ -18,6 +18,7 @@ func TestBusyRelayQueryRate(t *testing.T) {
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("1"))
 	f.Settled(t)
+
 	startup := len(s.Statements(t, "walrelay"))
 	f.DB.Exec(t, `DO $$ BEGIN FOR i IN 1..400 LOOP
 		INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', i, 'created');

@@ -22,12 +22,14 @@ func TestBrokerRestarts(t *testing.T) {
 		relays = append(relays, f.Relay(t).Ready(t))
 		loads = append(loads, f.StartLoad(t, oracle.Load{Rows: 3}))
 	}
+
 	for range 3 {
 		wal.More(t, 200)
 		polling.More(t, 200)
 		k.Kill(t)
 		k.Start(t)
 	}
+
 	for i, f := range []*fixture.Fixture{wal, polling} {
 		f.More(t, 200)
 		committed := loads[i].Stop()
@@ -58,11 +60,13 @@ func TestKillNineBetweenTheModes(t *testing.T) {
 		b.Kill(t)
 		b = f.Binary(t)
 	}
+
 	b.Ready(t)
 	committed := load.Stop()
 	f.Settled(t)
 	b.Stop(t)
 	verify(t, f, committed)
+
 	t.Logf("kills %d, changes to the WAL %d", *kills, changes)
 	if changes == 0 {
 		t.Error("the relay has never come back to the WAL")
@@ -77,6 +81,7 @@ func TestResumedFormerLeaderCommitsNothing(t *testing.T) {
 	leader := f.Binary(t).Ready(t)
 	standby := f.Binary(t).Ready(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 3})
+
 	for range 3 {
 		f.More(t, 200)
 		leader.Pause(t)
@@ -84,6 +89,7 @@ func TestResumedFormerLeaderCommitsNothing(t *testing.T) {
 		leader.Continue(t)
 		leader, standby = standby, leader
 	}
+
 	committed := load.Stop()
 	f.Settled(t)
 	leader.Stop(t)
@@ -97,12 +103,14 @@ func TestRestartInAnotherMode(t *testing.T) {
 	f := newFixture(t, "auto", fixture.Set("REPLICATION_RETRY_INTERVAL", "1s"))
 	b := f.Binary(t).Ready(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 3})
+
 	for n := range *kills {
 		f.More(t, 200)
 		b.Kill(t)
 		f.Setenv("RELAY_MODE", []string{"polling", "auto", "wal"}[n%3])
 		b = f.Binary(t)
 	}
+
 	f.Setenv("RELAY_MODE", "auto")
 	b.Ready(t)
 	committed := load.Stop()

@@ -18,6 +18,7 @@ func TestCrashWithoutStateTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, major := range majors {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			t.Parallel()
@@ -25,11 +26,13 @@ func TestCrashWithoutStateTable(t *testing.T) {
 			f := newFixture(t, "wal", fixture.On(server), fixture.Set("RELAY_AFTER_PUBLISH", "delete"))
 			f.DB.Exec(t, "REVOKE ALL ON walrelay_state FROM "+f.UseRelayRole(t))
 			first := f.Relay(t).Ready(t)
+
 			w := f.Writer(t)
 			for range 5 {
 				fixture.Commit(t, w, fixture.Order("1"))
 				f.Confirmed(t)
 			}
+
 			first.Stop(t)
 			const confirmed = "SELECT confirmed_flush_lsn::text FROM pg_replication_slots"
 			before := f.DB.Text(t, confirmed)
@@ -39,6 +42,7 @@ func TestCrashWithoutStateTable(t *testing.T) {
 			if err := server.Control().Start(t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			t.Logf("the slot has moved from %s to %s", before, f.DB.Text(t, confirmed))
 			second := f.Relay(t).Ready(t)
 			after := f.Writer(t)

@@ -28,6 +28,7 @@ func TestPublicationChangesInsideATransaction(t *testing.T) {
 				t.Fatal("the relay did not halt")
 			}
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE database = current_database()")
+
 			slots := &slot.Manager{Names: slot.NewNames(f.Config(t).Replication.Slot, "next")}
 			end, err := pglogrepl.ParseLSN(f.DB.Text(t, "SELECT pg_current_wal_flush_lsn()::text"))
 			if err != nil {
@@ -36,11 +37,13 @@ func TestPublicationChangesInsideATransaction(t *testing.T) {
 			if same, err := slots.SameInserts(t.Context(), f.DB.Connect(t), "former", end); same != want || err != nil {
 				t.Errorf("publication of %s: SameInserts returns %v and error %v", tables, same, err)
 			}
+
 			f.DB.Exec(t, "UPDATE outbox SET published_at = now() WHERE topic IS NOT NULL")
 			f.Setenv("REPLICATION_PUBLICATION", "next")
 			second := f.Relay(t).Ready(t)
 			f.Confirmed(t)
 			second.Stop(t)
+
 			var values []string
 			for _, r := range f.Events(t, 2) {
 				values = append(values, string(r.Value))

@@ -16,6 +16,7 @@ func TestShortTransactionsOnly(t *testing.T) {
 	if code := b.Code(t); code != 1 {
 		t.Errorf("exit code %d", code)
 	}
+
 	for _, text := range []string{"transaction.max.timeout.ms", "RELAY_DELIVERY=at-least-once"} {
 		if !strings.Contains(b.Log(), text) {
 			t.Errorf("the log does not contain %q", text)

@@ -50,10 +50,12 @@ func TestStandbyFencesNobody(t *testing.T) {
 			f.More(t, 100)
 			standby := f.Relay(t)
 			standby.Await(t, "standby: another relay holds the lock")
+
 			f.More(t, 500)
 			if n := leader.Reconnects(t); n > 0 {
 				t.Errorf("%d sessions of the leader have ended", n)
 			}
+
 			standby.Stop(t)
 			committed := load.Stop()
 			f.Settled(t)

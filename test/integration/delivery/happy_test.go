@@ -20,15 +20,18 @@ func TestEveryKindOfRow(t *testing.T) {
 		f := fixture.New(t, fixture.On(s))
 		b := f.Binary(t).Ready(t)
 		began := time.Now()
+
 		f.DB.Exec(t, `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, payload, headers, topic, partition_key, created_at) VALUES
 			('00000000-0000-4000-8000-000000000001', 'Order', '1', 'OrderCreated', '{"n": 9007199254740993, "price": 1.10, "who": "Zoë"}',
 			 '{"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "n": 1.50, "deep": {"a": [true, null]}, "none": null, "quote": "\"é\n"}',
 			 NULL, NULL, '2001-02-03 04:05:06.789012+00'),
 			('00000000-0000-4000-8000-000000000002', 'Order', '1', 'order.shipped.v2', NULL, NULL, NULL, 'customer-7', DEFAULT),
 			('00000000-0000-4000-8000-000000000003', 'Order', '2', 'created', '[]', '{}', '`+f.Service+`.audit', NULL, DEFAULT)`)
+
 		records := f.Events(t, 3)
 		f.Settled(t)
 		b.Stop(t)
+
 		for _, r := range records {
 			id, _ := harness.HeaderOf(r, "event_id")
 			switch id[len(id)-1] {
@@ -91,6 +94,7 @@ func havePositions(t *testing.T, records []*kgo.Record, ordinals ...string) {
 		}
 		seen[id[len(id)-1:]] = position[cut+1:]
 	}
+
 	for i, want := range ordinals {
 		if got := seen[fmt.Sprint(i+1)]; got != want {
 			t.Errorf("event %d has ordinal %q, want %s", i+1, got, want)
@@ -135,6 +139,7 @@ func TestAfterPublish(t *testing.T) {
 			if v := f.Verify(t, committed); v.Duplicates > 0 {
 				t.Errorf("%d events were published twice", v.Duplicates)
 			}
+
 			// A restarted relay does not republish any of the events.
 			r = f.Relay(t).Ready(t)
 			committed = append(committed, load.Run(t.Context(), t, f.DB, f.Table)...)

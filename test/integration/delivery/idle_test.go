@@ -21,6 +21,7 @@ func TestIdleOutboxOnABusyServer(t *testing.T) {
 		if other {
 			name = "other database"
 		}
+
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t)
@@ -28,6 +29,7 @@ func TestIdleOutboxOnABusyServer(t *testing.T) {
 			if other {
 				busy = f.DB.Server.Database(t)
 			}
+
 			busy.Exec(t, "CREATE TABLE busy (n bigint)")
 			r := f.Relay(t).Ready(t)
 			ctx, cancel := context.WithCancel(t.Context())
@@ -42,11 +44,13 @@ func TestIdleOutboxOnABusyServer(t *testing.T) {
 				}
 				ended <- nil
 			}()
+
 			for range 2 {
 				written := f.DB.Text(t, "SELECT pg_current_wal_lsn()")
 				f.DB.Eventually(fixture.Within(t, followLimit), t, "t",
 					"SELECT confirmed_flush_lsn >= '"+written+"' FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
 			}
+
 			cancel()
 			if err := <-ended; err != nil {
 				t.Error(err)
@@ -65,10 +69,12 @@ func TestIdleRelayQueryRate(t *testing.T) {
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', '1', 'created')")
 	f.Events(t, 1)
 	f.Settled(t)
+
 	// The server writes some WAL of its own at irregular times, and the relay confirms it.
 	confirms := func(s harness.Statement) bool {
 		return strings.Contains(s.Text, "walrelay:standbys") || strings.Contains(s.Text, "walrelay:slot-write")
 	}
+
 	var all, idle []harness.Statement
 	fixture.Await(t, "five statements in a row were status queries", func() bool {
 		// Ignore the connection with which the relay checks where DATABASE_URL leads.
@@ -80,6 +86,7 @@ func TestIdleRelayQueryRate(t *testing.T) {
 	if span := idle[4].At - idle[0].At; span < 4*4.9 {
 		t.Errorf("five statements in %.1f s: %v", span, idle)
 	}
+
 	// A relay whose own writes caused further confirmations would make one or two a second.
 	confirmations := slices.DeleteFunc(all, func(s harness.Statement) bool { return !confirms(s) || s.At < idle[0].At })
 	if len(confirmations) > 10 {

@@ -31,9 +31,11 @@ func TestRestartsUnderLoad(t *testing.T) {
 			if c.mode == "polling" {
 				opts = append(opts, fixture.Notify(), fixture.Set("POLLING_INTERVAL", "50ms"), fixture.Set("POLLING_BATCH_ROWS", "50"))
 			}
+
 			f := fixture.New(t, opts...)
 			b := f.Binary(t).Ready(t)
 			load := f.StartLoad(t, oracle.Load{Rows: 3})
+
 			for range *kills {
 				f.More(t, 200)
 				if c.signal == "SIGKILL" {
@@ -46,6 +48,7 @@ func TestRestartsUnderLoad(t *testing.T) {
 				}
 				b = f.Binary(t)
 			}
+
 			b.Ready(t)
 			committed := load.Stop()
 			f.Settled(t)
@@ -64,11 +67,13 @@ func TestSuspendedRelay(t *testing.T) {
 	b := f.Binary(t).Ready(t)
 	load := f.StartLoad(t, oracle.Load{})
 	f.Events(t, 100)
+
 	b.Pause(t)
 	// Stay suspended until the server has had no feedback for three seconds.
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t",
 		"SELECT reply_time < clock_timestamp() - interval '3 s' FROM pg_stat_replication r "+
 			"JOIN pg_replication_slots s ON s.active_pid = r.pid WHERE s.slot_name = '"+f.Slot+"'")
+
 	b.Continue(t)
 	committed := load.Stop()
 	f.Settled(t)
@@ -86,11 +91,13 @@ func TestStandbyTakesOver(t *testing.T) {
 	load := f.StartLoad(t, oracle.Load{})
 	standby := f.Relay(t)
 	standby.Await(t, "standby: another relay holds the lock")
+
 	standby.Ready(t) // a standby reports ready
 	f.Events(t, 200)
 	if n := standby.Metric(t, "walrelay_rows_received_total"); n != 0 {
 		t.Errorf("the standby read %v rows while the leader was running", n)
 	}
+
 	leader.Kill(t)
 	standby.Await(t, "streaming")
 	committed := load.Stop()

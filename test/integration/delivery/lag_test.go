@@ -57,12 +57,14 @@ func TestTimestampColumnInAnotherTimeZone(t *testing.T) {
 	if inspect.Code(t); !strings.Contains(inspect.Log(), "SET timezone = 'UTC'") {
 		t.Errorf("inspect does not warn:\n%s", inspect.Log())
 	}
+
 	isWarning := func(f fixture.Finding) bool { return f.Check == "time zone" && f.Status == "warn" }
 	findings := f.Doctor(t)
 	at := slices.IndexFunc(findings, isWarning)
 	if at < 0 {
 		t.Fatalf("doctor does not warn: %+v", findings)
 	}
+
 	fix := findings[at].Fix[1].Text
 	f.DB.Exec(t, fix)
 	if slices.ContainsFunc(f.Doctor(t), isWarning) {
@@ -95,6 +97,7 @@ func TestFailedQueriesDoNotHideTheLag(t *testing.T) {
 	if _, err := holder.Exec(t.Context(), "BEGIN; LOCK TABLE "+f.Table.DeadLetters().SQL()); err != nil {
 		t.Fatal(err)
 	}
+
 	s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
 	if err != nil || s.Pending == nil || *s.Pending != 1234 || !strings.Contains(fmt.Sprint(s.ToDo), "incomplete: count dead letters") {
 		t.Errorf("with a locked dead-letter table: %+v, %v, %v", s.Waits, s.ToDo, err)

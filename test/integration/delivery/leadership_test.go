@@ -36,6 +36,7 @@ func TestLeaderYieldsIfKafkaStopsResponding(t *testing.T) {
 			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("during the outage"))
 			f.DB.Eventually(fixture.Within(t, 3*time.Minute), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+
 			proxy.Cut()
 			proxy.Resume()
 			eventually(t, "the first relay is a ready standby", func() bool { s := first.Status(); return s.Phase == "standby" && s.Ready })
@@ -65,6 +66,7 @@ func TestLockExpiresUnlessHeld(t *testing.T) {
 		}
 		return lock
 	}
+
 	held := acquire(1, "SELECT 1")
 	err := new(leader.Lease).Hold(ctx, held, leader.PingInterval, func(ctx context.Context) error {
 		acquire(2, "SELECT 1")
@@ -88,6 +90,7 @@ func TestStandbyOffersOnItsWaitingConnection(t *testing.T) {
 	if ok, err := current.TryAcquire(ctx); !ok {
 		t.Fatalf("acquire the lock: %v", err)
 	}
+
 	standby := leader.New(waiting, 1, shard.ID{})
 	standby.OnRequest = func() bool { return true }
 	free := make(chan error, 1)
@@ -99,6 +102,7 @@ func TestStandbyOffersOnItsWaitingConnection(t *testing.T) {
 	if err := errors.Join(current.Release(ctx), <-free); err != nil {
 		t.Fatal(err)
 	}
+
 	rows, err := postgres.QuerySimple(ctx, waiting, `SELECT count(*), current_setting('idle_session_timeout'),
 		current_setting('idle_in_transaction_session_timeout') FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()`)
 	if err != nil || !slices.Equal(rows[0], []string{"0", "0", "0"}) {

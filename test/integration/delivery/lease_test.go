@@ -31,11 +31,13 @@ func TestExpiredLeaseStopsProducing(t *testing.T) {
 	eventually(t, "the second relay streams", func() bool { return second.Status().Phase == "streaming" })
 	stopped := f.DB.Text(t, "SELECT max(id) FROM outbox")
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL AND id <= "+stopped)
+
 	first.Continue(t)
 	eventually(t, "the first relay stands by", func() bool {
 		return strings.Contains(first.Log(), "standby: another relay holds the lock") || !first.Running()
 	})
 	fixture.Contains(t, first.Log(), `"reason":"lease"`)
+
 	all := load.Stop()
 	f.Settled(t)
 	second.Stop(t)
@@ -52,6 +54,7 @@ func TestExpiredLeaseDiscardsBufferedRecords(t *testing.T) {
 	for _, mode := range []string{"wal", "polling"} { // both wait for their takeover at the same time
 		leaders = append(leaders, suspendLeader(t, mode))
 	}
+
 	for _, l := range leaders {
 		l.f.Settled(t)
 		l.relay.Continue(t)
@@ -76,24 +79,29 @@ func suspendLeader(t *testing.T, mode string) *suspendedLeader {
 		t.Fatal(err)
 	}
 	t.Cleanup(kafka.Close)
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(kafka.ListenAddrs()...))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(client.Close)
+
 	f := fixture.New(t, fixture.Set("RELAY_MODE", mode), fixture.Set("KAFKA_BROKERS", kafka.ListenAddrs()[0]), fixture.Set("ROUTER_TOPIC", "orders"))
 	first := f.Binary(t).Ready(t)
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
+
 	standby := f.Relay(t).Ready(t)
 	outage := kafka.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotEnoughReplicas, Count: -1})
 	fixture.Commit(t, w, fixture.Order("a"))
 	eventually(t, "the leader retries", func() bool { return outage.Hits() > 0 })
+
 	first.Pause(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	var removing sync.WaitGroup
 	t.Cleanup(removing.Wait)
+
 	removing.Go(func() { // not earlier, or a request that is already on the wire could succeed
 		for standby.Status().Phase == "standby" && t.Context().Err() == nil {
 			time.Sleep(20 * time.Millisecond)

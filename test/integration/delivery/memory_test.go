@@ -46,6 +46,7 @@ func TestTableLockedUnderLoad(t *testing.T) {
 	if peak := fixture.PeakMemory(b.Pid()); peak > memoryLimit {
 		t.Errorf("bounded memory: %d bytes were resident, more than %d", peak, memoryLimit)
 	}
+
 	// Unrelated WAL may advance the slot as far as open, the LSN just before the backlog's commit.
 	if now := confirmed(t, f); now > open {
 		t.Errorf("no early ack: the position is %s, past %s, where the transaction was open, and no row is marked", now, open)
@@ -70,12 +71,14 @@ func TestHugeRow(t *testing.T) {
 	b := f.Binary(t).Ready(t)
 	fixture.Commit(t, w, order("before"))
 	f.Events(t, 1)
+
 	huge := newEventID()
 	ctx := fixture.Within(t, fixture.Limit)
 	if _, err := f.DB.Connect(t).Exec(ctx, `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, payload)
 		VALUES ($1, 'Order', 'huge', 'OrderPlaced', to_jsonb(repeat('x', 64 << 20)))`, huge); err != nil {
 		t.Fatal(err)
 	}
+
 	fixture.Commit(t, w, order("after"))
 	peak := 0
 	eventually(t, "the relay ends", func() bool {
@@ -109,6 +112,7 @@ func lock(t *testing.T, f *fixture.Fixture) (unlock func()) {
 	if _, err := tx.Exec(t.Context(), "LOCK TABLE outbox IN EXCLUSIVE MODE"); err != nil {
 		t.Fatal(err)
 	}
+
 	return func() {
 		t.Helper()
 		if err := tx.Rollback(t.Context()); err != nil {
@@ -124,16 +128,19 @@ func writeMany(t *testing.T, f *fixture.Fixture, n int) (all []oracle.Committed,
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	rows, err := tx.Query(t.Context(), `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 		SELECT 'Order', 'many-' || n % 100, 'OrderPlaced', jsonb_build_object('pad', repeat('x', 200)) FROM generate_series(1, $1) n
 		RETURNING event_id, id, aggregate_id`, n)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (c oracle.Committed, err error) {
 		err = row.Scan((*[16]byte)(&c.EventID), &c.RowID, &c.Key)
 		return c, err
 	})
+
 	var text string
 	if err == nil {
 		err = tx.QueryRow(t.Context(), "SELECT pg_current_wal_insert_lsn()::text").Scan(&text)

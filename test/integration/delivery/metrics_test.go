@@ -25,6 +25,7 @@ func observe(t *testing.T, r *fixture.Relay) func() (string, time.Duration) {
 		r.Monitor(ctx)
 	}()
 	t.Cleanup(func() { cancel(); <-done })
+
 	handler := promhttp.HandlerFor(r.Registry, promhttp.HandlerOpts{})
 	return func() (string, time.Duration) {
 		began := time.Now()
@@ -61,11 +62,13 @@ func TestBacklogMetricsDuringOutage(t *testing.T) {
 			if err := server.Control().Stop(fixture.Within(t, fixture.Limit), localdev.Immediate); err != nil {
 				t.Fatal(err)
 			}
+
 			gone := func() bool {
 				text, _ := metrics()
 				return !strings.Contains(text, "\noutbox_pending ") && !strings.Contains(text, "\nwalrelay_slot_retained_bytes ")
 			}
 			fixture.Await(t, "what is not known any more is missing", gone)
+
 			best := time.Hour // best of ten, to tolerate load
 			for range 10 {
 				_, took := metrics()

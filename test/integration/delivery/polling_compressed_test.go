@@ -42,17 +42,20 @@ func TestBacklogIsFetchedOnce(t *testing.T) {
 				t.Logf("this PostgreSQL was built without %s: using pglz", c.compression)
 				c.compression = "pglz"
 			}
+
 			f.DB.Exec(t, "ALTER TABLE outbox ALTER payload SET COMPRESSION "+c.compression)
 			topic := "NULL"
 			payload := "body::" + c.payload
 			if c.deadLetters {
 				topic = "'not a topic'"
 			}
+
 			f.DB.Exec(t, fmt.Sprintf(backlogSQL, topic, payload))
 			size, err := strconv.ParseInt(f.DB.Text(t, "SELECT sum(octet_length(payload::text)) FROM outbox"), 10, 64)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			f.UseRelayRole(t)
 			if c.deadLetters {
 				r := f.Relay(t)
@@ -60,6 +63,7 @@ func TestBacklogIsFetchedOnce(t *testing.T) {
 				r.Stop(t)
 				f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL, letter_request = 'retry'")
 			}
+
 			proxy := throughProxy(t, f)
 			r := f.Relay(t)
 			f.Events(t, 400)
@@ -91,9 +95,11 @@ func TestPayloadsAreConvertedOnce(t *testing.T) {
 				INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 				SELECT 'Order', i, 'created', (SELECT json_agg(repeat(md5(n::text), 3))::text::%s FROM generate_series(1, 600) n)
 				FROM generate_series(1, %d) i`, c.storage, c.payload, rows))
+
 			r := f.Relay(t)
 			f.Settled(t)
 			r.Stop(t)
+
 			// Storing a value takes one scan, to choose its OID. A backend reports its counts when it exits.
 			var fetches int
 			fixture.Await(t, "the fetches are reported", func() bool {
@@ -130,6 +136,7 @@ func throughProxy(t *testing.T, f *fixture.Fixture) *harness.Proxy {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	proxy := harness.NewProxy(t)
 	proxy.To(u.Host)
 	f.Setenv("DATABASE_URL", strings.Replace(direct, u.Host, proxy.Addr(), 1))

@@ -24,21 +24,25 @@ func TestSameRecordsAsFromTheStream(t *testing.T) {
 		t.Run(payload, func(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.Payload(payload))
+
 			// These settings change the text output unless the relay overrides them.
 			f.DB.Exec(t, `DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET bytea_output = ''escape''', current_database());
 				EXECUTE format('ALTER DATABASE %I SET datestyle = ''German, DMY''', current_database());
 				EXECUTE format('ALTER DATABASE %I SET timezone = ''Asia/Kolkata''', current_database()); END $$`)
+
 			// Some applications define such casts for their ORM. They apply whatever the search_path.
 			if payload != "text" {
 				f.DB.Exec(t, fmt.Sprintf(`CREATE FUNCTION as_text(%[1]s) RETURNS text RETURN 'cast';
 					CREATE CAST (%[1]s AS text) WITH FUNCTION as_text(%[1]s)`, payload))
 			}
+
 			streaming := f.Relay(t).Ready(t)
 			f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, headers, topic, partition_key, created_at, payload)
 				SELECT 'Order', 'k' || n, e, h, CASE WHEN n % 3 = 0 THEN '`+f.Service+`.chosen' END, CASE WHEN n % 2 = 0 THEN 'p' || n END,
 				       '2026-02-03 04:05:06.789+05:30'::timestamptz - n * interval '1 year', v
 				FROM (VALUES `+values+`) v(v), (VALUES ('OrderCreated'), ('order.paid.v2')) e(e),
 				     (VALUES (NULL::jsonb), ('{"traceparent": "00-ab", "n": 1.10, "o": {"x": [1]}, "none": null}')) h(h), generate_series(1, 3) n`)
+
 			n := len(f.Rows(t))
 			f.Settled(t)
 			f.Events(t, n)
@@ -53,6 +57,7 @@ func TestSameRecordsAsFromTheStream(t *testing.T) {
 			}
 			f.Settled(t)
 			polls.Stop(t)
+
 			first := make(map[outbox.EventID]*kgo.Record)
 			for i, r := range records {
 				id, ok := harness.EventIDOf(r)
@@ -86,6 +91,7 @@ func TestPayloadTypeChangesWhilePolling(t *testing.T) {
 			r := f.Relay(t).Ready(t)
 			f.DB.Exec(t, insert)
 			f.Settled(t)
+
 			f.DB.Exec(t, "ALTER TABLE outbox ALTER payload TYPE bytea USING payload::text::bytea;"+insert)
 			for _, record := range f.Events(t, 2) {
 				if string(record.Value) != "[1]" {
@@ -103,6 +109,7 @@ func same(t *testing.T, streamed, polled *kgo.Record) {
 		(streamed.Value == nil) != (polled.Value == nil) || (streamed.Key == nil) != (polled.Key == nil) {
 		t.Errorf("streamed %s %q %.80q, polled %s %q %.80q", streamed.Topic, streamed.Key, streamed.Value, polled.Topic, polled.Key, polled.Value)
 	}
+
 	want := make([]kgo.RecordHeader, 0, len(streamed.Headers))
 	for _, h := range streamed.Headers {
 		if h.Key != "position" {
@@ -112,6 +119,7 @@ func same(t *testing.T, streamed, polled *kgo.Record) {
 	if len(want) != len(polled.Headers) {
 		t.Fatalf("streamed headers %v, polled %v", want, polled.Headers)
 	}
+
 	for i, h := range polled.Headers {
 		if h.Key != want[i].Key || !bytes.Equal(h.Value, want[i].Value) {
 			t.Errorf("header %d: streamed %s=%q, polled %s=%q", i, want[i].Key, want[i].Value, h.Key, h.Value)

@@ -19,6 +19,7 @@ func TestPostgresFaults(t *testing.T) {
 	f := polling(t, fixture.On(s), fixture.Notify())
 	r := f.Relay(t).Ready(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 3})
+
 	// The consumer can lag, so new records do not prove that the relay has reconnected.
 	sessions := 0
 	nextSession := func() {
@@ -26,16 +27,19 @@ func TestPostgresFaults(t *testing.T) {
 		fixture.Await(t, "the relay polls again", func() bool { return strings.Count(r.Log(), "msg=polling ") >= sessions })
 		f.More(t, 200)
 	}
+
 	for range 3 {
 		nextSession()
 		f.DB.Exec(t, terminate)
 	}
+
 	for _, mode := range []localdev.Mode{localdev.Fast, localdev.Immediate} {
 		nextSession()
 		if err := s.Control().Restart(t.Context(), mode); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	nextSession()
 	committed := load.Stop()
 	f.Settled(t)
@@ -57,6 +61,7 @@ func TestKafkaOutage(t *testing.T) {
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("1"))
 	f.Settled(t)
+
 	pid := f.DB.Text(t, leaderPID)
 	kafka.Pause()
 	for range 30 {
@@ -69,11 +74,13 @@ func TestKafkaOutage(t *testing.T) {
 	if n := r.Status().InFlight; n > 100 {
 		t.Errorf("%d rows are in flight; a batch has 100", n)
 	}
+
 	kafka.Resume()
 	f.Settled(t)
 	if now := f.DB.Text(t, leaderPID); now != pid {
 		t.Errorf("the lock went from backend %s to %s", pid, now)
 	}
+
 	r.Stop(t)
 	if v := f.Verify(t, w.Committed()); v.Duplicates > 0 {
 		t.Errorf("%d events were published twice", v.Duplicates)
@@ -94,14 +101,17 @@ func TestTakeover(t *testing.T) {
 			if first == "wal" {
 				f.Setenv("RELAY_MODE", "wal")
 			}
+
 			active := f.Binary(t).Ready(t)
 			load := f.StartLoad(t, oracle.Load{})
 			f.Setenv("RELAY_MODE", "polling")
 			standby := f.Relay(t)
 			standby.Await(t, "standby: another relay holds the lock")
+
 			standby.Ready(t)
 			f.Events(t, 200)
 			tries := make(map[string]bool)
+
 			// The standby tries the lock once a second. One attempt can show two query_start values, for
 			// Parse and Execute, so five values prove three attempts.
 			fixture.Await(t, "the standby has tried the lock three times", func() bool {
@@ -127,6 +137,7 @@ func TestTakeover(t *testing.T) {
 				f.More(t, 200)
 				active.Stop(t)
 			}
+
 			committed := load.Stop()
 			f.Settled(t)
 			standby.Stop(t)

@@ -15,17 +15,20 @@ func TestNotifyWakes(t *testing.T) {
 	f := polling(t, fixture.Notify(), fixture.Set("POLLING_INTERVAL", "1m"), fixture.Set("POLLING_NOTIFY", "on"))
 	w := f.Writer(t)
 	r := f.Relay(t).Ready(t)
+
 	for i := range 20 {
 		fixture.Commit(t, w, fixture.Order("1"))
 		f.Events(t, i+1)
 		f.Settled(t)
 	}
+
 	if st := r.Status(); !st.Notified || st.Interval != "1m0s" {
 		t.Errorf("status %+v", st.Poll)
 	}
 	if n := r.Metric(t, "walrelay_notifications_total"); n < 20 {
 		t.Errorf("%v polls were due to a notification, want 20", n)
 	}
+
 	// Commits made while a batch is in flight also wake it.
 	for range 200 {
 		fixture.Commit(t, w, fixture.Order("1"))
@@ -46,6 +49,7 @@ func TestNoTrigger(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	fixture.Commit(t, w, fixture.Order("1"))
 	f.Settled(t)
+
 	f.DB.Exec(t, "SELECT pg_terminate_backend(l.pid) FROM pg_locks l WHERE locktype = 'advisory' "+
 		"AND database = (SELECT oid FROM pg_database WHERE datname = current_database())")
 	fixture.Commit(t, w, fixture.Order("1"))
@@ -62,6 +66,7 @@ func TestNoTrigger(t *testing.T) {
 	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "walrelay migrate up --notify") {
 		t.Errorf("the relay exited with %v", err)
 	}
+
 	f.Setenv("POLLING_NOTIFY", "off")
 	r = f.Relay(t).Ready(t)
 	fixture.Commit(t, w, fixture.Order("1"))
@@ -81,6 +86,7 @@ func TestIdlePollingQueryRate(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', '1', 'created')")
 		f.Settled(t)
+
 		busy := len(s.Statements(t, "walrelay"))
 		var idle []harness.Statement
 		fixture.Await(t, "six statements were logged", func() bool {
@@ -90,12 +96,14 @@ func TestIdlePollingQueryRate(t *testing.T) {
 			})
 			return len(idle) >= 6
 		})
+
 		r.Stop(t)
 		for _, s := range idle[1:6] {
 			if !strings.Contains(s.Text, "walrelay:poll") {
 				t.Errorf("an idle relay ran %q", s.Text)
 			}
 		}
+
 		// Allow one interval of slack for a late first tick.
 		if took := idle[5].At - idle[0].At; took < 4*0.69 {
 			t.Errorf("notify %s: six queries within %.2f s", notify, took)

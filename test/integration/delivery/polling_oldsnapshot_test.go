@@ -35,12 +35,14 @@ func TestPollingUnderOldSnapshot(t *testing.T) {
 			if _, err := writer.Exec(t.Context(), c.early); err != nil {
 				t.Fatal(err)
 			}
+
 			f.DB.Exec(t, insert("DEFAULT", 0))
 			f.Events(t, 1)
 			awaitFloorSteps(t, r)
 			if _, err := writer.Exec(t.Context(), c.late); err != nil {
 				t.Fatal(err)
 			}
+
 			f.DB.Exec(t, insert("DEFAULT", 2))
 			wantPayloads(t, f, "0", "1", "2")
 			r.Stop(t)
@@ -56,6 +58,7 @@ func TestRowsAmongSkippedIDs(t *testing.T) {
 	publishUnderSnapshot(t, f, "mark")
 	r := f.Relay(t).Ready(t)
 	awaitCheapPolls(t, f)
+
 	f.DB.Exec(t, fmt.Sprintf(insertSQL, "-1", 0)+
 		"UPDATE outbox SET published_at = NULL, aggregate_id = 'key', event_type = 'created', payload = '1' WHERE id = 7")
 	f.Events(t, 2)
@@ -119,6 +122,7 @@ func awaitCheapPolls(t *testing.T, f *fixture.Fixture) {
 		if s < scans+10 {
 			return false
 		}
+
 		cheap := p-pages < 10*(s-scans)
 		scans = s
 		pages = p

@@ -22,9 +22,11 @@ func TestLowerIDCommitsLater(t *testing.T) {
 	fixture.Await(t, "the first transaction has its id", func() bool {
 		return f.DB.Text(t, "SELECT last_value > 0 AND is_called FROM outbox_id_seq") == "t"
 	})
+
 	fixture.Commit(t, late, fixture.Order("late"))
 	f.Events(t, 1)
 	f.Settled(t)
+
 	close(ready)
 	if err := <-ended; err != nil {
 		t.Fatal(err)
@@ -57,9 +59,11 @@ func TestLockedRow(t *testing.T) {
 			if _, err := tx.Exec(t.Context(), "SELECT FROM outbox WHERE id = $1 FOR UPDATE", w.Committed()[0].RowID); err != nil {
 				t.Fatal(err)
 			}
+
 			r := f.Relay(t).Ready(t)
 			f.Events(t, 3)
 			fixture.Await(t, "the row of the other key is settled", func() bool { return r.Metric(t, "walrelay_rows_settled_total") == 1 })
+
 			polls := r.Metric(t, "walrelay_polls_total")
 			fixture.Await(t, "the table was polled again", func() bool { return r.Metric(t, "walrelay_polls_total") >= polls+3 })
 			if n := r.Status().Unsettled; n != 2 {
@@ -101,11 +105,13 @@ func TestPoisonRow(t *testing.T) {
 				t.Errorf("the error lacks the statement to discard the event: %v", err)
 			}
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM outbox WHERE published_at IS NOT NULL")
+
 			f.Relay(t).Wait(t)
 			noted := f.DB.Text(t, fmt.Sprintf("SELECT attempts || ' ' || error FROM outbox WHERE id = %d", invalid.RowID))
 			if why, _ := strings.CutPrefix(noted, "2 "); why == noted || !strings.Contains(err.Error(), why) {
 				t.Errorf("attempts and error are %q", noted)
 			}
+
 			f.DB.Exec(t, fmt.Sprintf("UPDATE outbox SET published_at = now() WHERE id = %d", invalid.RowID))
 			r := f.Relay(t).Ready(t)
 			f.Settled(t)
@@ -122,6 +128,7 @@ func TestLargeRows(t *testing.T) {
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 		SELECT 'Order', (n % 5)::text, 'created', to_jsonb(CASE WHEN n % 2 = 0 THEN repeat('x', 900000)
 			ELSE (SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 28000 + 0 * n)) END) FROM generate_series(1, 60) n`)
+
 	b := f.Binary(t).Ready(t)
 	f.Settled(t)
 	peak := fixture.PeakMemory(b.Pid())
@@ -143,6 +150,7 @@ func TestForeignTable(t *testing.T) {
 		CREATE TABLE outbox_1 PARTITION OF outbox FOR VALUES WITH (MODULUS 2, REMAINDER 1);
 		INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) `+
 		`SELECT 'Order', n % 10, 'created', json_build_object('n', n) FROM generate_series(1, 5000) n`)
+
 	r := f.Relay(t).Ready(t)
 	r.Await(t, `CREATE INDEX ON \"public\".\"outbox\" (\"seq\") WHERE \"sent at\" IS NULL`)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", `SELECT count(*) FROM outbox WHERE "sent at" IS NULL`)
@@ -151,6 +159,7 @@ func TestForeignTable(t *testing.T) {
 	if len(records) != 5000 {
 		t.Errorf("%d records of 5000 rows", len(records))
 	}
+
 	last := make(map[string]int)
 	for _, r := range records {
 		var n int

@@ -21,6 +21,7 @@ func TestTransactionPooler(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	u.Host = pooler(t, f)
 	f.Setenv("DATABASE_URL", u.String())
 	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "is a pooler that shares server connections") ||
@@ -38,10 +39,12 @@ func pooler(t *testing.T, f *fixture.Fixture) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := &pool{server: hijacked}
 	var clients sync.WaitGroup
 	clients.Go(func() {
@@ -75,27 +78,32 @@ func (p *pool) serve(client net.Conn) error {
 	if _, err := backend.ReceiveStartupMessage(); err != nil {
 		return err
 	}
+
 	backend.Send(&pgproto3.AuthenticationOk{})
 	for name, value := range p.server.ParameterStatuses {
 		backend.Send(&pgproto3.ParameterStatus{Name: name, Value: value})
 	}
+
 	backend.Send(&pgproto3.BackendKeyData{ProcessID: 1, SecretKey: []byte{0, 0, 0, 1}})
 	backend.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
 	if err := backend.Flush(); err != nil {
 		return err
 	}
+
 	for {
 		for ends := false; !ends; {
 			msg, err := backend.Receive()
 			if err != nil {
 				return err
 			}
+
 			switch msg.(type) {
 			case *pgproto3.Terminate:
 				return nil
 			case *pgproto3.Sync, *pgproto3.Query:
 				ends = true
 			}
+
 			// Forward msg at once: it is valid only until the next Receive.
 			p.mu.Lock()
 			p.server.Frontend.Send(msg)
@@ -113,11 +121,13 @@ func (p *pool) answer(backend *pgproto3.Backend) error {
 	if err := p.server.Frontend.Flush(); err != nil {
 		return err
 	}
+
 	for {
 		msg, err := p.server.Frontend.Receive()
 		if err != nil {
 			return err
 		}
+
 		backend.Send(msg)
 		if err := backend.Flush(); err != nil {
 			return err

@@ -17,6 +17,7 @@ func TestQuotaThrottlingIsReported(t *testing.T) {
 	if !f.Kafka.Real {
 		harness.Skip(t, t.Name(), "kfake does not enforce quotas")
 	}
+
 	f.Setenv("KAFKA_CLIENT_ID", f.Service)
 	altered, err := kadm.NewClient(f.Kafka.Client(t)).AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{
 		Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: &f.Service}},
@@ -25,6 +26,7 @@ func TestQuotaThrottlingIsReported(t *testing.T) {
 	if err != nil || altered[0].Err != nil {
 		t.Fatal(err, altered)
 	}
+
 	r := f.Relay(t).Ready(t)
 	fixture.Await(t, "the warning", func() bool {
 		f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'Created', to_jsonb(repeat('x', 30000)))")

@@ -26,6 +26,7 @@ func TestReadinessReportsProduceErrors(t *testing.T) {
 		}
 		return refuseAll(req.(*kmsg.ProduceRequest), kerr.NotEnoughReplicas.Code), nil, true
 	})
+
 	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("KAFKA_BROKERS", k.Addr()))
 	insertCreatedAt(t, f, 12, "now() - interval '1 hour'")
 	f.DB.Exec(t, "CHECKPOINT") // a row that is newer than the latest one cannot have waited for an hour
@@ -41,6 +42,7 @@ func TestReadinessReportsProduceErrors(t *testing.T) {
 	if !strings.Contains(message, "while 12 rows are pending") {
 		t.Error(message)
 	}
+
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', 'x', 'created', '{}', 'no topic')")
 	healthy.Store(true)
 	f.Settled(t)

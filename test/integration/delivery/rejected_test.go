@@ -31,6 +31,7 @@ func oneRecordIsRejected(t *testing.T, mode string) {
 	r = f.Relay(t).Ready(t)
 	fixture.Commit(t, w, order("last"))
 	f.Settled(t)
+
 	// Only a streaming relay sees and reports the discarded row. Polling reads only pending rows.
 	if mode == "wal" {
 		if n := r.Metric(t, "walrelay_events_given_up_total"); n != 1 {
@@ -72,6 +73,7 @@ func rejected(t *testing.T, mode, onPoison string) (*fixture.Fixture, *oracle.Wr
 	for i := range batch {
 		batch[i] = order("k" + string(rune('0'+i%10)))
 	}
+
 	batch[invalidAt] = order("guilty")
 	batch[invalidAt].Payload = `"` + strings.Repeat("x", 5000) + `"`
 	kafka.Pause() // accumulate one batch
@@ -90,6 +92,7 @@ func verifyValidRecords(t *testing.T, f *fixture.Fixture, w *oracle.Writer, inva
 			valid = append(valid, c)
 		}
 	}
+
 	records, err := f.Consumer(t).Events(fixture.Within(t, fixture.Limit), len(valid))
 	if err != nil {
 		t.Error(err)
@@ -110,13 +113,16 @@ func validBatchIsRejected(t *testing.T, mode string) {
 	r := f.Relay(t, f.KafkaThrough(kafka)).Ready(t)
 	fixture.Commit(t, w, order("first"))
 	limit(t, f, f.Events(t, 1)[0].Topic, "2000")
+
 	batch := make([]oracle.Event, 200)
 	for i := range batch {
 		batch[i] = order("k" + string(rune('0'+i%10)))
 	}
+
 	kafka.Pause() // accumulate one batch
 	fixture.Commit(t, w, batch...)
 	eventually(t, "all of them are in flight", func() bool { return r.Status().InFlight == len(batch) })
+
 	kafka.Resume()
 	f.Settled(t)
 	fixture.Commit(t, w, order("last"))
@@ -163,11 +169,13 @@ func limit(t *testing.T, f *fixture.Fixture, topic, bytes string) {
 	if _, err := admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: name, Value: &bytes}}, topic); err != nil {
 		t.Fatal(err)
 	}
+
 	eventually(t, "the topic's limit is "+bytes, func() bool {
 		configs, err := admin.DescribeTopicConfigs(ctx, topic)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, config := range configs {
 			for _, c := range config.Configs {
 				if c.Key == name && c.MaybeValue() == bytes {

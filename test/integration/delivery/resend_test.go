@@ -52,6 +52,7 @@ func TestRepeatedRejections(t *testing.T) {
 					want[key] = append(want[key], n)
 				}
 			}
+
 			ctx := fixture.Within(t, fixture.Limit)
 			order := "letter"
 			if c.mode == "polling" { // a rejected key is left to the next poll, while the other keys continue
@@ -66,6 +67,7 @@ func TestRepeatedRejections(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer client.Close()
+
 			got := map[int][]int{}
 			for left := rows - len(deadLetters); left > 0 && ctx.Err() == nil; {
 				client.PollFetches(ctx).EachRecord(func(r *kgo.Record) {
@@ -75,6 +77,7 @@ func TestRepeatedRejections(t *testing.T) {
 					}
 				})
 			}
+
 			for key := range keys {
 				if !slices.Equal(got[key], want[key]) {
 					t.Errorf("key %d: got %v, want %v", key, got[key], want[key])

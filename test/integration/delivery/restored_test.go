@@ -23,6 +23,7 @@ func TestRestoreReusesLSNs(t *testing.T) {
 	ctx := fixture.Within(t, 2*fixture.Limit)
 	all := oracle.Load{Until: 100}.Run(ctx, t, f.DB, f.Table)
 	confirmedAll(t, f)
+
 	restore := backup(t, f)
 	all = append(all, oracle.Load{Until: 300}.Run(ctx, t, f.DB, f.Table)...)
 	confirmedAll(t, f)
@@ -34,6 +35,7 @@ func TestRestoreReusesLSNs(t *testing.T) {
 	if got := confirmed(t, f); got >= ahead {
 		t.Fatalf("the restored slot is at %s, not before %s", got, ahead)
 	}
+
 	all = append(all, oracle.Load{Until: 1200}.Run(ctx, t, f.DB, f.Table)...)
 	if now := position(t, f.DB.Text(t, "SELECT pg_current_wal_lsn()")); now <= ahead {
 		t.Fatalf("the restored WAL ends at %s, want after %s", now, ahead)
@@ -55,9 +57,11 @@ func TestRestoredAndQuiet(t *testing.T) {
 	w := f.Writer(t)
 	fixture.Commit(t, w, order("a"))
 	confirmedAll(t, f)
+
 	restore := backup(t, f)
 	all := append(w.Committed(), oracle.Load{Until: 1000}.Run(ctx, t, f.DB, f.Table)...)
 	confirmedAll(t, f)
+
 	ahead := confirmed(t, f)
 	restore()
 	after := f.Writer(t)
@@ -98,6 +102,7 @@ func TestRestoreReusesRowID(t *testing.T) {
 	if was.RowID != is.RowID || was.EventID == is.EventID {
 		t.Fatalf("row id %d was not reused: got %d", was.RowID, is.RowID)
 	}
+
 	written := f.DB.Text(t, "SELECT pg_current_wal_lsn()")
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT bool_or(sent_lsn >= '"+written+"') FROM pg_stat_replication")
 	awaitFeedback(t, f)
@@ -107,6 +112,7 @@ func TestRestoreReusesRowID(t *testing.T) {
 	if marked := f.DB.Text(t, "SELECT published_at IS NOT NULL FROM outbox WHERE aggregate_id = 'reborn'"); marked == "t" {
 		t.Error("delivered: the new row was marked before it was published")
 	}
+
 	kafka.Resume()
 	confirmedAll(t, f)
 	f.Verify(t, append(append(w.Committed(), was), is))
@@ -120,16 +126,19 @@ func backup(t *testing.T, f *fixture.Fixture) (restore func()) {
 	data := f.DB.Text(t, "SHOW data_directory")
 	saved := filepath.Join(filepath.Dir(data), "image")
 	server := f.DB.Server.Control()
+
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	cp := func(from, to string) error { return exec.Command("cp", "-a", from, to).Run() }
 	must(server.Stop(ctx, localdev.Fast))
 	must(cp(data, saved))
 	must(server.Start(ctx))
+
 	return func() {
 		t.Helper()
 		must(server.Stop(ctx, localdev.Immediate))

@@ -27,6 +27,7 @@ func TestConnectionsAreTerminated(t *testing.T) {
 			t.Errorf("no connection was ended: %s", which)
 		}
 	}
+
 	f.More(t, 300)
 	committed := load.Stop()
 	f.Settled(t)
@@ -48,6 +49,7 @@ func TestPostgresRestart(t *testing.T) {
 			f := fixture.New(t, fixture.On(s))
 			r := f.Relay(t).Ready(t)
 			load := f.StartLoad(t, oracle.Load{Rows: 3})
+
 			for range 2 {
 				f.More(t, 300)
 				if err := s.Control().Stop(fixture.Within(t, fixture.Limit), mode); err != nil {
@@ -57,6 +59,7 @@ func TestPostgresRestart(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			f.More(t, 300)
 			committed := load.Stop()
 			f.Settled(t)

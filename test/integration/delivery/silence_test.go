@@ -14,11 +14,13 @@ func TestRepeatedDisconnectsRaiseSenderTimeout(t *testing.T) {
 	f := fixture.New(t)
 	proxy := harness.NewProxy(t)
 	r := f.Relay(t, through(proxy, f)).Ready(t)
+
 	// Block published_at updates, so that no session can advance the confirmed LSN.
 	markable := unmarkable(t, f)
 	w := f.Writer(t)
 	fixture.Commit(t, w, order("a"))
 	f.Events(t, 1)
+
 	streaming := func() bool { return r.Status().Phase == "streaming" }
 	for range 3 { // the first session made progress and does not count
 		eventually(t, "the relay streams", streaming)
@@ -27,6 +29,7 @@ func TestRepeatedDisconnectsRaiseSenderTimeout(t *testing.T) {
 		eventually(t, "another session streams", func() bool { return streaming() && r.Status().Since.After(since) })
 	}
 	fixture.Contains(t, r.Log(), "raising wal_sender_timeout", "wal_sender_timeout=30s")
+
 	markable()
 	f.Settled(t)
 	r.Stop(t)

@@ -22,6 +22,7 @@ func TestSlotLostWhileRelayIsDown(t *testing.T) {
 	mode := refusal(t, f.Relay(t).Wait(t), `slot "`+f.Slot+`" is lost`, f.Slot)
 	fixture.Contains(t, mode.Remedy, "SELECT pg_catalog.pg_drop_replication_slot('"+f.Slot+"')", `"published_at" IS NULL`)
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
+
 	// The missed row is published from the table.
 	r = f.Relay(t).Ready(t)
 	fixture.Commit(t, w, order("c"))
@@ -41,6 +42,7 @@ func TestSlotLostUnderTheStream(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	unmarkable(t, f)
 	fixture.Commit(t, w, order("a"))
+
 	// The event reaches Kafka, but its row cannot be marked, so the slot does not advance.
 	f.Events(t, 1)
 	loseSlot(t, f)

@@ -52,6 +52,7 @@ func TestFirstEvent(t *testing.T) {
 		t.Errorf("got topic %s, key %s and value %s", r.Topic, r.Key, r.Value)
 	}
 	f.Confirmed(t)
+
 	encrypted := f.DB.Text(t, "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = '"+f.Role()+"'")
 	if encrypted != "t" {
 		t.Errorf("the relay's connections do not all use TLS and its role: %q", encrypted)
@@ -69,6 +70,7 @@ func TestKillNineWithDefaults(t *testing.T) {
 			f := install(t, fixture.Set("RELAY_DELIVERY", delivery))
 			relay := start(t, f)
 			load := f.StartLoad(t, oracle.Load{Rows: 3})
+
 			for range 3 {
 				f.More(t, 100)
 				relay.Kill(t)
@@ -90,6 +92,7 @@ func TestSlotLoss(t *testing.T) {
 	f.Settled(t)
 	relay.Stop(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "f", "SELECT active FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
 	fixture.Commit(t, w, fixture.Order("a"), fixture.Order("b"))
 	relay = start(t, f)
@@ -114,6 +117,7 @@ func TestDeadLetter(t *testing.T) {
 	if list := f.Walrelay(t, 0, "dead-letter", "list"); !strings.Contains(list, "not a topic") {
 		t.Errorf("the list lacks the cause:\n%s", list)
 	}
+
 	f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_reason = 'poison'")
 	f.Walrelay(t, 0, "dead-letter", "retry")
 	f.Events(t, 3)

@@ -22,6 +22,7 @@ func TestRefusesToBeTheSynchronousStandby(t *testing.T) {
 	f.DB.Exec(t, "SELECT pg_reload_conf()")
 	ctx := fixture.Within(t, fixture.Limit)
 	f.DB.Eventually(ctx, t, "*", "SHOW synchronous_standby_names")
+
 	err := f.Relay(t).Wait(t)
 	var mode *postgres.ModeError
 	if !errors.As(err, &mode) || mode.Remedy == "" {

@@ -52,6 +52,7 @@ func (r *stateRows) write(wantProgress, wantRecord bool) {
 	if err != nil || advanced != wantProgress {
 		r.t.Fatalf("progress advanced: %t, %v; want %t", advanced, err, wantProgress)
 	}
+
 	_, err = r.table.WriteSlot(r.t.Context(), r.conn, table.Info{}, state.SlotRecord{Slot: "slot", Confirmed: r.lsn})
 	if wantRecord && err != nil || !wantRecord && !errors.Is(err, state.ErrLocked) {
 		r.t.Fatalf("write of the slot record: %v; want success: %t", err, wantRecord)
@@ -76,6 +77,7 @@ func (r *stateRows) pages(f func()) int {
 		}
 		return n
 	}
+
 	r.exec(r.conn, "BEGIN") // the counter is not reset within a transaction
 	defer r.exec(r.conn, "COMMIT")
 	before := fetched()
@@ -89,6 +91,7 @@ func TestStateWritesUnderAnOldSnapshot(t *testing.T) {
 		f := fixture.New(t, fixture.On(server))
 		r := newStateRows(t, f.DB.Connect(t))
 		r.exec(f.DB.Connect(t), "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+
 		for range 1000 {
 			r.write(true, true)
 		}
@@ -108,6 +111,7 @@ func TestStateWritesAfterTheRowsChange(t *testing.T) {
 		r := newStateRows(t, f.DB.Connect(t))
 		other := f.DB.Connect(t)
 		r.write(true, true)
+
 		for _, change := range []string{
 			// Other rows take over the addresses.
 			`CREATE TEMP TABLE saved AS TABLE walrelay_state; TRUNCATE walrelay_state;
@@ -124,6 +128,7 @@ func TestStateWritesAfterTheRowsChange(t *testing.T) {
 				r.expectStored()
 			}
 		}
+
 		r.exec(other, "BEGIN; SELECT FROM walrelay_state FOR UPDATE")
 		r.write(false, false)
 		r.exec(other, "COMMIT")

@@ -38,6 +38,7 @@ func swapped(t *testing.T, f *fixture.Fixture, swap, reason, fix string) {
 	mode := refusal(t, r.Wait(t), reason)
 	// Wait for the walsender to exit: it may not yet have read the relay's last status update.
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "f", "SELECT active FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+
 	at := confirmed(t, f)
 	statement := regexp.MustCompile(fix).FindString(mode.Remedy)
 	if statement == "" {

@@ -14,6 +14,7 @@ func TestAlterTable(t *testing.T) {
 	f := fixture.New(t)
 	r := f.Relay(t).Ready(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 2})
+
 	for _, ddl := range []string{
 		"ALTER TABLE outbox ADD COLUMN tenant text NOT NULL DEFAULT 'none'",
 		"ALTER TABLE outbox DROP COLUMN created_at, ADD COLUMN created_at timestamptz DEFAULT now()", // moves the column to the end
@@ -23,6 +24,7 @@ func TestAlterTable(t *testing.T) {
 		f.More(t, 100)
 		f.DB.Exec(t, ddl)
 	}
+
 	f.More(t, 100)
 	committed := load.Stop()
 	f.Settled(t)
@@ -41,10 +43,12 @@ func TestTruncate(t *testing.T) {
 	f := fixture.New(t)
 	r := f.Relay(t).Ready(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 2})
+
 	for range 5 {
 		f.More(t, 50)
 		f.DB.Exec(t, "TRUNCATE outbox")
 	}
+
 	committed := load.Stop()
 	f.Settled(t)
 	r.Stop(t)
@@ -91,10 +95,12 @@ func TestRenamedColumns(t *testing.T) {
 		fixture.Set("OUTBOX_COLUMN_AGGREGATE_ID", "thing"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "what"), fixture.Set("OUTBOX_COLUMN_PAYLOAD", "select"),
 		fixture.Set("OUTBOX_COLUMN_HEADERS", "meta"), fixture.Set("OUTBOX_COLUMN_TOPIC", "wohin"), fixture.Set("OUTBOX_COLUMN_PARTITION_KEY", "schlüssel"),
 		fixture.Set("OUTBOX_COLUMN_CREATED_AT", "seit"), fixture.Set("OUTBOX_COLUMN_PUBLISHED_AT", "gesendet"), fixture.Schema("sales"))
+
 	r := f.Relay(t).Ready(t)
 	f.DB.Exec(t,
 		`INSERT INTO sales."Event log" ("kind of thing", thing, what, "select", meta, "schlüssel") SELECT 'Order', n, 'OrderPlaced', '{}', '{"a": "b"}', 'k' || n
 		FROM generate_series(1, 100) n`)
+
 	records := f.Events(t, 100)
 	hasHeaders(t, records[0], map[string]string{"a": "b", "aggregate_type": "Order"})
 	f.Settled(t)

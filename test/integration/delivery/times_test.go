@@ -32,6 +32,7 @@ func TestTimestampIsThatOfPublishing(t *testing.T) {
 	if record.Timestamp.Before(began) || record.Timestamp.After(time.Now()) {
 		t.Errorf("the record's timestamp is %v, published after %v", record.Timestamp, began)
 	}
+
 	created, _ := harness.HeaderOf(record, "created_at")
 	if at, err := time.Parse(time.RFC3339Nano, created); err != nil || !at.Equal(time.Date(2001, 2, 3, 4, 5, 6, 789e6, time.UTC)) {
 		t.Errorf("created_at header %q: %v", created, err)

@@ -19,6 +19,7 @@ func TestHugeTransaction(t *testing.T) {
 	b := f.Binary(t).Ready(t)
 	f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 		SELECT 'Order', n %% 500, 'OrderPlaced', jsonb_build_object('n', n) FROM generate_series(1, %d) n`, rows))
+
 	for _, seen := range []int{rows / 4, rows / 2} {
 		f.More(t, seen-len(f.Consumer(t).Records()))
 		f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"' AND active")
@@ -39,6 +40,7 @@ func TestSavepoint(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
 	r := f.Relay(t).Ready(t)
+
 	w := f.Writer(t)
 	for n := range 20 {
 		if err := w.Savepoint(t.Context(), events(n, 3), events(n, 2)); err != nil {

@@ -23,12 +23,14 @@ func TestPublishedBeforeItIsVisible(t *testing.T) {
 	if _, err := waiting.Exec(ctx, "SET synchronous_commit = on"); err != nil {
 		t.Fatal(err)
 	}
+
 	id := newEventID()
 	done := make(chan error, 1)
 	go func() {
 		_, err := waiting.Exec(ctx, insertRow, id, "waits")
 		done <- err
 	}()
+
 	records := f.Events(t, 1)
 	at, _ := harness.HeaderOf(records[0], "position")
 	hex := strings.Split(at, "/")

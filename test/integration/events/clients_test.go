@@ -23,6 +23,7 @@ func TestClientsReadTheDefaultCodec(t *testing.T) {
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 		SELECT 'Order', n, 'OrderCreated', (SELECT jsonb_agg(jsonb_build_object('article', md5(line::text), 'quantity', n, 'currency', 'EUR'))
 			FROM generate_series(0, n % 30) line) FROM generate_series(1, `+strconv.Itoa(events)+`) n`)
+
 	f.Relay(t)
 	f.Settled(t)
 	records, err := kafka.Consume(t, topic).Events(fixture.Within(t, fixture.Limit), events)
@@ -38,6 +39,7 @@ func TestClientsReadTheDefaultCodec(t *testing.T) {
 		l.source = "testdata/clients/" + source
 		return l
 	}
+
 	for _, c := range []struct {
 		name string
 		language

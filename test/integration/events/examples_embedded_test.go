@@ -22,10 +22,12 @@ func testEmbedded(t *testing.T, program string) {
 	if address == nil {
 		t.Fatal("the program has exited")
 	}
+
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '41', 'OrderCreated', '{}')`)
 	if r := f.Events(t, 1)[0]; r.Topic != f.Service+".order" || string(r.Key) != "41" {
 		t.Errorf("topic %s, key %s", r.Topic, r.Key)
 	}
+
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	fixture.Await(t, "the event and the lag in the metrics", func() bool {
 		response, err := client.Get("http://" + address[1] + "/metrics")

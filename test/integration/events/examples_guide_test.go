@@ -16,6 +16,7 @@ func testServiceWithGuide(t *testing.T, l language, folder string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := fixture.New(t)
 	role := f.DB.Name + "_service"
 	setup := regexp.MustCompile(`(?s)create role shop_service.*?\nSQL`).Find(page)
@@ -26,6 +27,7 @@ func testServiceWithGuide(t *testing.T, l language, folder string) {
 	if s := fixture.Program(t, "/bin/sh", environ(t, cfg, ""), l.command(folder, args)...); s.Code(t) != 0 {
 		t.Fatalf("the service has failed:\n%s", s.Log())
 	}
+
 	got := f.DB.Text(t, "SELECT concat_ws(' ', o.id, o.status, e.event_type, e.payload->>'total') FROM orders o JOIN outbox e ON e.aggregate_id = o.id")
 	if want := "43 created OrderCreated 9.90"; got != want {
 		t.Errorf("got %q, want %q", got, want)

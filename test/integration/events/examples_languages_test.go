@@ -59,18 +59,22 @@ func (l language) prepare(t *testing.T) (folder string) {
 		}
 		harness.Skip(t, what, "no "+l.runtime+" on the PATH")
 	}
+
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	folder = filepath.Join(cache, "walrelay", "examples", l.name)
 	if err := os.MkdirAll(folder, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	sources, err := filepath.Glob(cmp.Or(l.source, "../../../examples/"+l.name) + "/*.*")
 	if err != nil || len(sources) == 0 {
 		t.Fatalf("no sources: %v", err)
 	}
+
 	for _, source := range sources {
 		text, err := os.ReadFile(source)
 		if err == nil {
@@ -80,6 +84,7 @@ func (l language) prepare(t *testing.T) (folder string) {
 			t.Fatal(err)
 		}
 	}
+
 	run := func(args []string) (out string, err error) {
 		cmd := exec.CommandContext(fixture.Within(t, 2*fixture.Limit), args[0], args[1:]...)
 		cmd.Dir = folder

@@ -18,6 +18,7 @@ func testUnusualRecords(t *testing.T, l language, folder string) {
 	client := env.Kafka.Client(t, gzipped)
 	admin := kadm.NewClient(client)
 	env.removeMembers(t, group)
+
 	// Go and Java log nothing about a missing topic, but join the group for the one that exists.
 	consumer := fixture.Program(t, "/bin/sh", append(env.environ, "TOPIC="+env.topic+","+topic), l.command(folder, l.consumer)...)
 	fixture.Await(t, "the consumer to subscribe", func() bool {
@@ -40,12 +41,14 @@ func testUnusualRecords(t *testing.T, l language, folder string) {
 		}
 		return r
 	}
+
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	aborting := env.Kafka.Client(t, gzipped, kgo.TransactionalID(topic))
 	check(aborting.BeginTransaction())
 	check(aborting.ProduceSync(t.Context(), record("aborted", "event_id=0")).FirstErr())
@@ -64,11 +67,13 @@ func testUnusualRecords(t *testing.T, l language, folder string) {
 	shipped.Value = []byte(`{"parcels": 2}`)
 	otherTopic := record("other-topic", "event_id=1")
 	otherTopic.Topic = env.topic
+
 	// Earlier releases forwarded a writer's event_id header unrenamed, so a record could have two.
 	repeated := "event_id=1"
 	if l.lastHeaderOnly {
 		repeated = "writer_event_id=1"
 	}
+
 	check(client.ProduceSync(t.Context(), nullKey, tombstone, readme, binary, empty, otherTopic,
 		record("null-header", "event_id=5", "traceparent"), record("repeated", "event_id=6", repeated, "h=1", "h=2"),
 		record("eu", "event_id=7", "outbox_source=eu"), record("us", "event_id=7", "outbox_source=us"), record("us", "event_id=7", "outbox_source=us"),

@@ -33,6 +33,7 @@ func TestExamples(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs servers: not with -short")
 	}
+
 	t.Run("go", func(t *testing.T) {
 		folder := t.TempDir()
 		if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", folder, "walrelay/examples/go/...").CombinedOutput(); err != nil {
@@ -41,6 +42,7 @@ func TestExamples(t *testing.T) {
 		runExample(t, language{name: "go", drivers: "pgx, franz-go", service: []string{"./service"}, consumer: []string{"./consumer"}}, folder)
 		t.Run("embedded", func(t *testing.T) { testEmbedded(t, folder+"/embedded") })
 	})
+
 	for _, l := range languages {
 		t.Run(l.name, func(t *testing.T) { runExample(t, l, l.prepare(t)) })
 	}
@@ -63,6 +65,7 @@ func newEnv(t *testing.T) *testEnv {
 	if _, err := migrations.Up(t.Context(), env.DB.Connect(t), o); err != nil {
 		t.Fatal(err)
 	}
+
 	schema, err := os.ReadFile("../../../examples/schema.sql")
 	if err != nil {
 		t.Fatal(err)
@@ -80,6 +83,7 @@ func environ(t *testing.T, cfg config.Config, topic string) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	user := u.User.Username()
 	database := strings.TrimPrefix(u.Path, "/")
 	password, _ := u.User.Password()
@@ -98,11 +102,13 @@ func runExample(t *testing.T, l language, folder string) {
 	start := func(args []string) *fixture.Binary {
 		return fixture.Program(t, "/bin/sh", env.environ, l.command(folder, args)...)
 	}
+
 	for _, order := range []string{"first", `it's "7"`} {
 		if s := start(append(l.service[:len(l.service):len(l.service)], order, "9.90")); s.Code(t) != 0 {
 			t.Fatalf("the service has failed:\n%s", s.Log())
 		}
 	}
+
 	// A duplicate order fails and must not leave an event.
 	if s := start(append(l.service[:len(l.service):len(l.service)], "first", "1")); s.Code(t) == 0 {
 		t.Error("an order was placed twice")
@@ -122,6 +128,7 @@ func runExample(t *testing.T, l language, folder string) {
 	env.DB.Exec(t, fmt.Sprintf(`SELECT outbox_append_many(json_agg(json_build_object('aggregate_type', 'Order', 'aggregate_id', n::text,
 		'event_type', 'OrderCreated', 'payload', json_build_object('id', n::text, 'total', '1')))) FROM generate_series(1, %d) n`, orders))
 	env.Settled(t)
+
 	const invoices = `SELECT count(*) FROM invoices`
 	killed := 0
 	for ; killed < *kills && env.DB.Text(t, invoices) != fmt.Sprint(orders+2); killed++ {
@@ -135,10 +142,12 @@ func runExample(t *testing.T, l language, folder string) {
 			env.removeMembers(t, "billing-"+l.name)
 		}
 	}
+
 	// Duplicate every record, as after a relay crash, and add one order.
 	copies := copyAll(t, env, orders+4)
 	env.DB.Exec(t, `SELECT outbox_append('Order', 'last', 'OrderCreated', '{"id": "last", "total": "1"}')`)
 	consumer := start(l.consumer)
+
 	// One limit is for the consumer's start, at which Java compiles it, and for the expiry of the killed one. It then
 	// handles each event twice, each time in a separate transaction.
 	timeout := 2*fixture.Limit + time.Duration(orders)*20*time.Millisecond
@@ -149,6 +158,7 @@ func runExample(t *testing.T, l language, folder string) {
 	if got := env.DB.Text(t, `SELECT string_agg(convert_from(payload, 'UTF8')::json->>'id', ' ' ORDER BY id) FROM inbox_dead_letter`); got != "bad blocked" {
 		t.Errorf("dead letters: %s", got)
 	}
+
 	t.Logf("%-10s %-24s events %d, effects %s, killed %d times, duplicates skipped %d, dead letters 2",
 		l.name, l.drivers, orders+5, env.DB.Text(t, invoices), killed, copies)
 	consumer.Kill(t)
@@ -163,6 +173,7 @@ func (env *testEnv) removeMembers(t *testing.T, group string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	leave := kmsg.NewPtrLeaveGroupRequest()
 	leave.Group = group
 	for _, m := range groups[group].Members {
@@ -170,6 +181,7 @@ func (env *testEnv) removeMembers(t *testing.T, group string) {
 		member.MemberID = m.MemberID
 		leave.Members = append(leave.Members, member)
 	}
+
 	if _, err := leave.RequestWith(t.Context(), client); err != nil {
 		t.Fatal(err)
 	}
@@ -182,6 +194,7 @@ func copyAll(t *testing.T, env *testEnv, n int) int {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client := env.Kafka.Client(t, gzipped)
 	for _, r := range records {
 		client.Produce(t.Context(), &kgo.Record{Topic: r.Topic, Key: r.Key, Value: r.Value, Headers: r.Headers}, nil)

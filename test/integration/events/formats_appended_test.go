@@ -17,6 +17,7 @@ func TestLongKeyIsAppendedAndPublished(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	long := strings.Repeat("k", 5000)
 	draft := outbox.Draft{AggregateType: "Order", AggregateID: long, EventType: "OrderCreated", Payload: "{}", PartitionKey: long}
 	if _, err := events.Append(t.Context(), f.DB.Connect(t), draft); err != nil {

@@ -19,6 +19,7 @@ func first(t *testing.T, f *fixture.Fixture, topic string) *kgo.Record {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	ctx := fixture.Within(t, fixture.Limit)
 	for {
 		fetches := client.PollRecords(ctx, 1)

@@ -16,6 +16,7 @@ import (
 func TestFormats(t *testing.T) {
 	t.Parallel()
 	const id = "01937abc-0000-7000-8000-00000000002a"
+
 	// Kafka deletes a record whose own timestamp is older than the topic's retention, so the day is yesterday.
 	day := time.Now().UTC().AddDate(0, 0, -1).Truncate(24 * time.Hour)
 	at := day.Add(10 * time.Hour)
@@ -34,6 +35,7 @@ func TestFormats(t *testing.T) {
 				if c.format == "debezium" {
 					options = append(options, fixture.Set("ROUTER_VALUE_CONVERTER", "json"), fixture.Set("ROUTER_EXPAND_JSON", "true"))
 				}
+
 				f := fixture.New(t, options...)
 				f.DB.Exec(t, "ALTER TABLE outbox ADD kind text, ADD number int, ADD seen timestamptz, ADD part int")
 				r := f.Relay(t).Ready(t)
@@ -44,10 +46,12 @@ func TestFormats(t *testing.T) {
 					!record.Timestamp.Equal(at) {
 					t.Errorf("record %s/%d at %v: %s=%s", record.Topic, record.Partition, record.Timestamp, record.Key, record.Value)
 				}
+
 				var headers []string
 				for _, h := range record.Headers {
 					headers = append(headers, fmt.Sprintf("%s=%s", h.Key, h.Value))
 				}
+
 				for want := range strings.SplitSeq(strings.ReplaceAll(c.headers, " 10:", "_10:"), " ") {
 					if want = strings.ReplaceAll(want, "_10", " 10"); !slices.Contains(headers, want) {
 						t.Errorf("headers %q lack %s", headers, want)

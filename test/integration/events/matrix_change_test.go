@@ -17,6 +17,7 @@ func (in *installation) change() {
 		in.relay.Stop(in.t)
 		in.startProgram(previous)
 	})
+
 	in.underLoad(func() {
 		in.relay.Stop(in.t)
 		in.start()
@@ -32,6 +33,7 @@ func (in *installation) alterTable() {
 	if in.choice[afterPublish] == "keep" { // it cannot pause a topic
 		in.relay.Stop(in.t)
 	}
+
 	in.underLoad(func() {
 		in.f.DB.Exec(in.t, "ALTER TABLE "+in.table+" ALTER event_type TYPE varchar(100); ALTER TABLE "+in.table+" ADD urgent boolean NOT NULL DEFAULT true")
 		if in.relay.Running() {
@@ -62,6 +64,7 @@ func (in *installation) underLoad(change func()) {
 	if pauses {
 		in.command(0, "pause", "--topic", in.topic)
 	}
+
 	committed, stop := in.startLoad()
 	defer stop()
 	progress := func() {
@@ -72,6 +75,7 @@ func (in *installation) underLoad(change func()) {
 			in.awaitSQL("t", "SELECT EXISTS (SELECT FROM "+in.table+"_dead_letter WHERE letter_done_at IS NULL AND letter > "+stored+")")
 		}
 	}
+
 	progress()
 	change()
 	progress()
@@ -103,6 +107,7 @@ func (in *installation) startLoad() (committed *atomic.Int64, stop func()) {
 			}
 		}
 	}()
+
 	return committed, func() {
 		cancel()
 		<-done

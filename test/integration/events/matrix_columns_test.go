@@ -102,10 +102,12 @@ func mappings(service string, now time.Time) [][]mapping {
 	for _, c := range everyType {
 		all = append(all, c.name)
 	}
+
 	fields := strings.Join(all, ",") + ",jsonkey={cjson.key},jsonbkey={cjsonb.key},joined={cchar}/{cbool}/{cinet}"
 	debezium := func(more ...string) mapping {
 		return set(append(more, "ROUTER_FORMAT=debezium", "ROUTER_HEADERS="+fields)...)
 	}
+
 	// Old enough to differ from the time of publication in every time zone, and within Kafka's retention.
 	past := now.Add(-48 * time.Hour).UTC()
 	local := past.Format("2006-01-02 15:04:05.000000")
@@ -196,6 +198,7 @@ func design(seed uint64, n int, service string) outboxDesign {
 		zone:     []string{"UTC", "Asia/Tokyo", "America/St_Johns"}[deal(3)],
 		settings: map[string]string{}, columns: slices.Clone(everyType), added: map[string]bool{},
 	}
+
 	for _, alternatives := range mappings(service, time.Now()) {
 		m := alternatives[deal(len(alternatives))]
 		for _, setting := range m.settings {
@@ -204,6 +207,7 @@ func design(seed uint64, n int, service string) outboxDesign {
 		}
 		d.columns = append(d.columns, m.columns...)
 	}
+
 	random := rand.New(rand.NewPCG(seed, uint64(n)+1))
 	required := []string{"aggregate_type", "aggregate_id", "subject", "event_type", "payload", "message"}
 	for i, c := range d.columns {

@@ -65,11 +65,13 @@ func (in *installation) originals() []event {
 func (in *installation) checkInbox(records []*kgo.Record) {
 	t := in.t
 	in.duplicate(records...)
+
 	// A final event on each partition shows that the consumer has passed the duplicates.
 	for p := range int32(partitions) {
 		in.duplicate(&kgo.Record{Topic: in.topic, Partition: p, Key: []byte("end"),
 			Headers: []kgo.RecordHeader{{Key: "event_id", Value: []byte("end" + string('0'+p))}}})
 	}
+
 	inboxSQL := fixture.Command(t, nil, "migrate", "inbox") // a consumer has none of the relay's settings
 	if code := inboxSQL.Code(t); code != 0 {
 		t.Fatalf("walrelay migrate inbox: exit code %d", code)
@@ -83,6 +85,7 @@ func (in *installation) checkInbox(records []*kgo.Record) {
 	for _, e := range in.originals() {
 		want[in.key(e)] = append(want[in.key(e)], in.id(e))
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(want)) {
 		got := strings.Fields(in.f.DB.Text(t, "SELECT string_agg(id, ' ' ORDER BY n) FROM applied WHERE key = '"+key+"'"))
 		if !slices.Equal(got, want[key]) {
@@ -98,20 +101,24 @@ func (in *installation) startInboxConsumer() (stop func()) {
 		t.Fatal(err)
 	}
 	t.Cleanup(pool.Close)
+
 	claims, err := inbox.New(pool, inbox.Config{Consumer: in.f.Service})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	consumer := inbox.Consumer[pgx.Tx]{Inbox: claims, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 			_, err := tx.Exec(ctx, "INSERT INTO applied (key, id) VALUES ($1, $2)", string(e.Key), e.ID)
 			return err
 		}}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
 		done <- consumer.Run(ctx, kgo.SeedBrokers(strings.Split(in.f.Kafka.Brokers(), ",")...), kgo.ConsumeTopics(in.topic))
 	}()
+
 	return func() {
 		cancel()
 		if err := <-done; err != nil {

@@ -64,6 +64,7 @@ func (in *installation) whileTopicWaits(change func()) {
 		change()
 		return
 	}
+
 	in.command(0, "pause", "--topic", in.topic)
 	published := len(in.events)
 	in.write("a", "b", "c")
@@ -80,6 +81,7 @@ func (in *installation) pauseAndResume() {
 		in.mustName(in.command(refused, "pause", "--topic", in.topic), "RELAY_AFTER_PUBLISH")
 		scope = nil
 	}
+
 	in.command(0, append([]string{"pause"}, scope...)...)
 	published := len(in.events)
 	in.write("a", "b", "a")
@@ -98,6 +100,7 @@ func (in *installation) release() {
 	in.command(0, "pause", "--topic", in.topic)
 	in.write(slices.Repeat([]string{"a", "b", "c"}, backlog/3)...)
 	in.awaitDeadLetters(backlog)
+
 	resume := in.background("resume", "--topic", in.topic)
 	// Write once per batch, so that the backlog shrinks on a machine of any speed.
 	for released := 0; released < backlog; {
@@ -108,6 +111,7 @@ func (in *installation) release() {
 			return released > before
 		})
 	}
+
 	if code := resume.Code(in.t); code != 0 {
 		in.t.Fatalf("walrelay resume: exit code %d", code)
 	}
@@ -120,6 +124,7 @@ func (in *installation) deadLetter() {
 	in.start()
 	in.write("a")
 	in.awaitDeadLetters(1)
+
 	in.relay.Stop(in.t)
 	in.f.Setenv("ROUTER_TOPIC_ALLOW", "")
 	in.start()
@@ -134,6 +139,7 @@ func (in *installation) addColumn() {
 	in.f.DB.Exec(in.t, "ALTER TABLE "+in.table+" ADD urgent boolean")
 	in.write("a", "b")
 	in.awaitDelivery()
+
 	in.f.DB.Exec(in.t, "ALTER TABLE "+in.table+" ALTER urgent SET DEFAULT true")
 	in.urgentFrom = len(in.events) + 1
 	in.whileTopicWaits(func() {

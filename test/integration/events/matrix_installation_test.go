@@ -98,6 +98,7 @@ func install(t *testing.T, p plan, register registrar, opts ...fixture.Option) *
 			t.Logf("settings: %q", f.Environ())
 		}
 	})
+
 	f.Setenv("POLLING_INTERVAL", "50ms")
 	if p.has("OUTBOX_TABLES") {
 		f.Setenv("REPLICATION_SLOT", "")
@@ -105,6 +106,7 @@ func install(t *testing.T, p plan, register registrar, opts ...fixture.Option) *
 		f.Setenv("REPLICATION_SLOT_BUDGET", "100") // other tests share the server
 		f.Setenv("RELAY_EXISTING_ROWS", "publish")
 	}
+
 	for name, value := range p.settings {
 		f.Setenv(name, value)
 	}
@@ -120,6 +122,7 @@ func install(t *testing.T, p plan, register registrar, opts ...fixture.Option) *
 	if count, err := strconv.Atoi(p.settings["RELAY_SHARDS"]); err == nil {
 		in.setShards(count)
 	}
+
 	in.createTable()
 	f.DB.Exec(t, "CREATE SCHEMA bulk; CREATE TABLE bulk.numbers (n int); ALTER DATABASE "+f.DB.Name+" SET logical_decoding_work_mem = '64kB'")
 	if p.has("KAFKA_TOPIC_CONFIG") { // applies only if the relay creates the topic
@@ -218,6 +221,7 @@ func (in *installation) transaction(keys ...string) string {
 		}
 		rows = nil
 	}
+
 	for _, key := range keys {
 		n := len(in.events) + 1
 		e := event{n: n, id: fmt.Sprint(n), key: key, payload: fmt.Sprintf(`{"n": %d, "note": "größe"}`, n)}
@@ -226,6 +230,7 @@ func (in *installation) transaction(keys ...string) string {
 			hash := sha256.Sum256([]byte(e.id))
 			e.id = outbox.EventID(hash[:16]).String()
 		}
+
 		e.message = in.has("REPLICATION_MESSAGE_PREFIX") && n%2 == 0 && !in.rowsOnly
 		in.events = append(in.events, e)
 		if e.message {
@@ -274,6 +279,7 @@ func (in *installation) readTopic() []*kgo.Record {
 	if err != nil || ends.Error() != nil {
 		in.t.Fatal(err, ends.Error())
 	}
+
 	return in.consume(func([]*kgo.Record) bool {
 		all := true
 		ends.Each(func(o kadm.ListedOffset) { all = all && in.consumer.Reached(o.Topic, o.Partition, o.Offset) })

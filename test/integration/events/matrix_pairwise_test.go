@@ -106,6 +106,7 @@ func pairwise(seed uint64) []combination {
 	for i := range candidates {
 		candidates[i] = randomCombination(random)
 	}
+
 	var selected []combination
 	covered := map[pair]bool{}
 	for {
@@ -120,6 +121,7 @@ func pairwise(seed uint64) []combination {
 		if len(gained) == 0 {
 			return selected
 		}
+
 		selected = append(selected, best)
 		for _, p := range gained {
 			covered[p] = true
@@ -135,6 +137,7 @@ func TestEveryPairIsCoveredOrRefused(t *testing.T) {
 			covered[p] = true
 		}
 	}
+
 	for d, names := range choices {
 		for _, first := range names {
 			for _, second := range slices.Concat(choices[d+1:]...) {

@@ -24,15 +24,18 @@ func (in *installation) checkRecords(records []*kgo.Record) {
 	if len(records) != len(in.events) {
 		t.Fatalf("%d records, want %d", len(records), len(in.events))
 	}
+
 	pending := map[string][]event{}
 	for _, e := range in.events {
 		pending[in.key(e)] = append(pending[in.key(e)], e)
 	}
+
 	for _, r := range records {
 		key := string(r.Key)
 		if len(pending[key]) == 0 {
 			t.Fatalf("unexpected record %q: %q", r.Key, r.Value)
 		}
+
 		e := pending[key][0]
 		pending[key] = pending[key][1:]
 		if want := partitionOf[in.choice[partitioner]][key]; r.Topic != in.topic || r.Partition != want {
@@ -87,6 +90,7 @@ func (in *installation) checkValue(e event, value []byte) {
 	if in.has("ROUTER_ENVELOPE") {
 		want = `{"payload":` + want + `,"event_type":"OrderCreated"}`
 	}
+
 	switch in.choice[registry] {
 	case "avro":
 		// The encoding is n, the union branch of the note, and the note's length and text.
@@ -94,6 +98,7 @@ func (in *installation) checkValue(e event, value []byte) {
 	case "protobuf": // the message index, field 1, field 2
 		want = "\x00\x08" + string(binary.AppendUvarint(nil, uint64(e.n))) + "\x12\x07größe"
 	}
+
 	if in.choice[registry] != "plain" {
 		want = string(binary.BigEndian.AppendUint32([]byte{0}, in.schemaID)) + want
 	}
@@ -102,6 +107,7 @@ func (in *installation) checkValue(e event, value []byte) {
 		if err := json.Unmarshal(value, &fields); err != nil {
 			in.t.Fatalf("event %s: %v", e.id, err)
 		}
+
 		value = fields["data"]
 		delete(fields, "data")
 		attributes := in.cloudEvent(e)
@@ -147,6 +153,7 @@ func (in *installation) expectedHeaders(e event) map[string]string {
 	case "cloudevents-json":
 		want["content-type"] = "application/cloudevents+json; charset=UTF-8"
 	}
+
 	if in.choice[tableShape] == "row-id" && in.choice[format] != "debezium" {
 		want["outbox_source"] = in.f.Service + "/" + in.f.DB.Name + "/" + in.table
 	}

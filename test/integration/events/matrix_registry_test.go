@@ -27,6 +27,7 @@ func TestMatrixWithApicurio(t *testing.T) {
 	register := func(t *testing.T, subject string, schema sr.Schema) (string, uint32) {
 		return apicurio.URL, uint32(apicurio.RegisterSchema(t, subject, schema))
 	}
+
 	for _, p := range plans() {
 		if p.choice[registry] != "plain" {
 			t.Run(p.choice.String(), func(t *testing.T) {

@@ -28,6 +28,7 @@ func TestSameRecordOnEveryPath(t *testing.T) {
 			t.Parallel()
 			o := createOutbox(t, n)
 			o.stream(t)
+
 			for _, path := range []struct {
 				name string
 				test func(*testing.T)
@@ -65,15 +66,18 @@ func createOutbox(t *testing.T, n int) *generatedOutbox {
 			t.Log(o.outboxDesign)
 		}
 	})
+
 	// These defaults change how PostgreSQL prints values.
 	for _, setting := range []string{
 		"timezone = '" + o.zone + "'", "datestyle = German", "intervalstyle = sql_standard", "extra_float_digits = -3", "bytea_output = escape",
 	} {
 		f.DB.Exec(t, "ALTER DATABASE "+f.DB.Name+" SET "+setting)
 	}
+
 	for name, value := range o.settings {
 		f.Setenv(name, value)
 	}
+
 	create, alter := o.definitions()
 	f.DB.Exec(t, userTypes+"; "+create)
 	o.f.Walrelay(t, 0, "migrate", "up")
@@ -128,6 +132,7 @@ func (o *generatedOutbox) release(t *testing.T, mode string, statements ...strin
 	for _, topic := range o.topics {
 		topics = append(topics, "--topic", topic)
 	}
+
 	relay := o.start(t, mode)
 	o.f.Walrelay(t, 0, append([]string{"pause"}, topics...)...)
 	var copies []int
@@ -135,6 +140,7 @@ func (o *generatedOutbox) release(t *testing.T, mode string, statements ...strin
 		copies = append(copies, o.insert(t, sql))
 	}
 	o.awaitDeadLetters(t, relay, len(copies)*rowsPerPath)
+
 	o.f.Walrelay(t, 0, append([]string{"resume"}, topics...)...)
 	o.awaitDeadLetters(t, relay, 0)
 	for _, n := range copies {
@@ -183,12 +189,14 @@ func (o *generatedOutbox) emit(t *testing.T) {
 		}
 		alter += " END"
 	}
+
 	o.f.DB.Exec(t, alter)
 	for name, value := range map[string]string{
 		"REPLICATION_MESSAGE_PREFIX": "outbox", "RELAY_MODE": "wal", "RELAY_AFTER_PUBLISH": "keep", "RELAY_KEEP_DEAD_LETTERS": "true",
 	} {
 		o.f.Setenv(name, value)
 	}
+
 	o.f.Walrelay(t, 0, "migrate", "up", "--functions")
 	relay := o.start(t, "wal")
 	sql := "SET LOCAL timezone = 'Asia/Kathmandu'; SET LOCAL datestyle = 'SQL, DMY'; SET LOCAL intervalstyle = iso_8601; SET LOCAL extra_float_digits = -5;"
@@ -199,6 +207,7 @@ func (o *generatedOutbox) emit(t *testing.T) {
 				row, function, postgres.Literal(argument["aggregate_id"]), postgres.Literal(argument["event_type"]), eventID(o.copies, row))
 		}
 	}
+
 	if zone := o.f.DB.Text(t, sql+"SHOW timezone"); zone != "Asia/Kathmandu" {
 		t.Errorf("outbox_emit has changed its caller's time zone to %s", zone)
 	}
@@ -249,6 +258,7 @@ func (o *generatedOutbox) insert(t *testing.T, also string) int {
 	for _, c := range o.columns {
 		names += ", " + c.name
 	}
+
 	var rows []string
 	for row := range rowsPerPath {
 		values := fmt.Sprintf("'%d', '%s'", 100*o.copies+row, eventID(o.copies, row))
@@ -298,6 +308,7 @@ func (o *generatedOutbox) describe(r *kgo.Record) []string {
 		}
 		return strconv.Quote(eventIDPattern.ReplaceAllString(string(b), "<event id>"))
 	}
+
 	parts := []string{"topic " + r.Topic, "key " + quote(r.Key), "value " + quote(r.Value)}
 	if r.Key != nil {
 		parts = append(parts, fmt.Sprint("partition ", r.Partition))
@@ -305,6 +316,7 @@ func (o *generatedOutbox) describe(r *kgo.Record) []string {
 	if r.Timestamp.Before(o.started) { // otherwise it is the time of publication
 		parts = append(parts, "timestamp "+r.Timestamp.UTC().String())
 	}
+
 	for _, h := range r.Headers {
 		if h.Key != "position" && h.Key != "replayed" {
 			parts = append(parts, "header "+h.Key+" "+quote(h.Value))

@@ -29,6 +29,7 @@ func newPlan(c combination) plan {
 		"RELAY_MODE": c[mode], "RELAY_DELIVERY": c[delivery], "RELAY_AFTER_PUBLISH": c[afterPublish],
 		"ROUTER_FORMAT": c[format], "KAFKA_PARTITIONER": c[partitioner],
 	}
+
 	maps.Copy(s, shapes[c[tableShape]].settings)
 	fromTable := func(names ...string) {
 		for _, name := range names {
@@ -67,6 +68,7 @@ func (p plan) accepts(s settings.Setting) bool {
 	if s.Format != "" && s.Format != c[format] {
 		return false
 	}
+
 	switch s.Name {
 	case "OUTBOX_RETENTION":
 		return c[afterPublish] == "mark" && c[tableShape] != "status"

@@ -54,6 +54,7 @@ func TestMatrixOfPool(t *testing.T) {
 		if !p.accepts(tables) || s["RELAY_MODE"] == "wal" || s["RELAY_DELIVERY"] == "exactly-once" || s["RELAY_AFTER_PUBLISH"] == "keep" {
 			continue
 		}
+
 		s[tables.Name] = tables.Matrix[0]
 		s["REPLICATION_SLOT_BUDGET"] = "0"
 		pooled++
@@ -73,6 +74,7 @@ func exercise(in *installation) {
 	in.start()
 	in.write("a", "b", "c")
 	in.awaitDelivery()
+
 	disturbances[in.choice[disturbance]](in)
 	in.stall()
 	in.writeLarge("a", "b", "c")

@@ -71,6 +71,7 @@ func TestEmitFailsWhileTheFirstSlotMayBeDropped(t *testing.T) {
 	if _, err := writer.Exec(t.Context(), "BEGIN;"+strings.Replace(insertSQL("0"), "'a'", "'b'", 1)); err != nil {
 		t.Fatal(err)
 	}
+
 	emitter := f.DB.Connect(t).PgConn().Exec(t.Context(), `DO $$ BEGIN
 		WHILE NOT EXISTS (SELECT FROM finished) LOOP
 			BEGIN
@@ -80,12 +81,14 @@ func TestEmitFailsWhileTheFirstSlotMayBeDropped(t *testing.T) {
 			END;
 			COMMIT; PERFORM pg_sleep(0.001); COMMIT;
 		END LOOP; END $$`)
+
 	r := f.Relay(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
 	if _, err := writer.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "true", "SELECT (count(*) > 20)::text FROM accepted")
+
 	f.DB.Exec(t, "INSERT INTO finished DEFAULT VALUES")
 	if err := emitter.Close(); err != nil {
 		t.Fatal(err)
@@ -99,10 +102,12 @@ func TestOtherSettingsLeaveTheMessagesInTheSlot(t *testing.T) {
 	f := withFunction(t, "", fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
 	f.Relay(t).Ready(t).Stop(t)
 	awaitInactiveSlot(t, f)
+
 	f.DB.Exec(t, callSQL("'1'"))
 	for range 5 {
 		f.DB.Exec(t, "SELECT pg_logical_emit_message(false, 'filler', 'x'), pg_switch_wal()")
 	}
+
 	useDefaults(f)
 	expectExit := func() {
 		t.Helper()
@@ -111,6 +116,7 @@ func TestOtherSettingsLeaveTheMessagesInTheSlot(t *testing.T) {
 		}
 	}
 	expectExit()
+
 	for want, args := range map[string][]string{
 		"they are LOST": {"slot", "drop"}, "cannot be replayed": {"replay", "--since", "1h"}, "would skip": {"reshard", "2"},
 		"are not audited": {"audit", "--since", "1h"},
@@ -121,6 +127,7 @@ func TestOtherSettingsLeaveTheMessagesInTheSlot(t *testing.T) {
 			t.Errorf("walrelay %v does not say %q:\n%s", args, want, output)
 		}
 	}
+
 	f.Setenv("RELAY_MODE", "polling")
 	expectExit()
 	f.DB.Exec(t, "DELETE FROM walrelay_state")
@@ -146,6 +153,7 @@ func TestLargeMessageIsRefusedOrDeadLettered(t *testing.T) {
 	f := withFunction(t, "")
 	f.Relay(t).Ready(t).Stop(t)
 	expectRefusal(t, f, callSQL("to_jsonb(repeat('x', 5000000))"), "bytes, 4000048 at most")
+
 	f.DB.Exec(t, strings.Replace(callSQL("to_jsonb(repeat('x', 3000000))"), "'a'", "'b'", 1)+callSQL("'1'"))
 	f.Setenv("KAFKA_MAX_MESSAGE_BYTES", "100000")
 	r := f.Relay(t).Ready(t)
@@ -165,6 +173,7 @@ func TestEmittedPayloadSurvivesAChangeOfItsType(t *testing.T) {
 		want = append(want, fmt.Sprintf(`"%d"`, len(want)))
 		f.DB.Exec(t, callSQL("'"+want[len(want)-1]+"'"))
 	}
+
 	change := func(to string) {
 		call()
 		f.DB.Exec(t, "ALTER TABLE outbox ALTER payload TYPE "+to+" USING NULL")
@@ -172,6 +181,7 @@ func TestEmittedPayloadSurvivesAChangeOfItsType(t *testing.T) {
 		f.Walrelay(t, 0, "migrate", "up")
 		call()
 	}
+
 	r := f.Relay(t).Ready(t)
 	change("text")
 	change("bytea")
@@ -201,6 +211,7 @@ func TestAddedColumnsReachMessages(t *testing.T) {
 		f.DB.Exec(t, callSQL("'5'"))
 		f.Setenv("ROUTER_HEADERS", "tenant")
 		r = f.Relay(t).Ready(t)
+
 		var got []string
 		for _, record := range f.Events(t, 5) {
 			tenant, _ := harness.HeaderOf(record, "tenant")

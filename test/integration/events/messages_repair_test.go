@@ -58,11 +58,13 @@ func TestEditOfAMessageTakesEffect(t *testing.T) {
 		const unnormalised = `{"b":1,  "a":2}`
 		emit(t, f, eventJSON("a", `{"n":1,"pdf":"x"}`, `"topic": "bad topic"`, `"headers": {"tenant": "acme"}`), eventJSON("a", unnormalised), eventJSON("a", "3"))
 		awaitDeadLetters(t, f, 3)
+
 		edited := f.DB.Text(t, "UPDATE outbox_dead_letter SET payload = payload - 'pdf', headers = NULL, topic = NULL WHERE topic IS NOT NULL RETURNING event_id")
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET payload = NULL WHERE payload = '3'")
 		if c := shownColumns(t, f, edited); *c["payload"] != `{"n": 1}` || c["headers"] != nil {
 			t.Errorf("dead-letter show has the payload %s and the headers %v", *c["payload"], c["headers"])
 		}
+
 		f.Walrelay(t, 0, "dead-letter", "retry")
 		expectValues(t, f, `{"n": 1}`, unnormalised, "")
 		if _, found := harness.HeaderOf(f.Events(t, 3)[0], "tenant"); found {
@@ -82,6 +84,7 @@ func TestRetryDoesNotPublishAnInvalidMessage(t *testing.T) {
 				if writer != "current" {
 					path = fixture.Release(t, writer)
 				}
+
 				first := fixture.Program(t, path, f.Environ(), "run").Ready(t)
 				invalid := invalidWithID(oracle.NewID().String(), "a")
 				emit(t, f, invalid, validWithID(oracle.NewID().String(), "a", 2), invalidWithID(oracle.NewID().String(), "a"), "not JSON")
@@ -91,10 +94,12 @@ func TestRetryDoesNotPublishAnInvalidMessage(t *testing.T) {
 				f.Relay(t).Ready(t)
 				fixture.Command(t, f.Environ(), "dead-letter", "retry").Code(t)
 				awaitDeadLetters(t, f, 4)
+
 				id := f.DB.Text(t, "SELECT id FROM outbox_dead_letter ORDER BY letter LIMIT 1")
 				if c := shownColumns(t, f, id); c["payload"] != nil || c["letter_message"] == nil || *c["letter_message"] != invalid {
 					t.Errorf("dead-letter show has the columns %v", c)
 				}
+
 				f.DB.Exec(t, `UPDATE outbox_dead_letter SET payload = '{"n": 1}' WHERE id = '`+id+"'")
 				fixture.Command(t, f.Environ(), "dead-letter", "retry").Code(t)
 				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "poison poison",
@@ -114,6 +119,7 @@ func TestCorrectedMessageWithTheSameIDIsPublished(t *testing.T) {
 	again := oracle.NewID().String()
 	emit(t, f, invalidWithID(discarded, "a"), invalidWithID(again, "b"), invalidWithID(waiting, "c"))
 	awaitDeadLetters(t, f, 3)
+
 	f.Walrelay(t, 0, "dead-letter", "discard", "--event-id", discarded, "--event-id", again, "--yes")
 	emit(t, f, validWithID(discarded, "a", 1), invalidWithID(again, "b"))
 	awaitDeadLetters(t, f, 2)
@@ -144,6 +150,7 @@ func TestAddedColumnReachesAPausedMessage(t *testing.T) {
 	f.Relay(t).Ready(t)
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'a', 'Created', '2')")
 	awaitDeadLetters(t, f, 2)
+
 	f.Walrelay(t, 0, "resume", "--topic", topic)
 	for _, record := range f.Events(t, 2) {
 		if got, _ := harness.HeaderOf(record, "tenants"); got != `{acme,"b c"}` {

@@ -74,6 +74,7 @@ func TestRowsAndMessagesShareTheCommitOrder(t *testing.T) {
 		if _, err := late.Exec(t.Context(), "BEGIN;"+message("5")); err != nil {
 			t.Fatal(err)
 		}
+
 		f.DB.Exec(t, "BEGIN;"+message("0")+emitSQL(false, "outbox", eventJSON("a", "0"))+"ROLLBACK")
 		f.DB.Exec(t, "BEGIN;"+message("1")+insertSQL("2")+"SAVEPOINT s;"+message("0")+insertSQL("0")+"ROLLBACK TO s;"+
 			emitSQL(true, "other", eventJSON("a", "0"))+message("3")+"RELEASE s;"+insertSQL("4")+"COMMIT")
@@ -97,12 +98,14 @@ func TestInvalidMessagesBecomeDeadLettersWithTheirBytes(t *testing.T) {
 			"", "not JSON", `{"aggregate_id": "b", "payload": "it's \"quoted\" \\"}`, eventJSON("c", "1", `"event_type": {}`),
 			eventJSON("d", strings.Repeat("[", 20_000)+strings.Repeat("]", 20_000)), eventJSON("e", "1", `"topic": "\u0000"`),
 		}
+
 		binary := []string{eventJSON("f", "\"\xff\""), "\x00"}
 		emit(t, f, text...)
 		emit(t, f, binary...)
 		emit(t, f, eventJSON("c", "2"), eventJSON("a", "3"))
 		expectValues(t, f, "3")
 		awaitDeadLetters(t, f, len(text)+len(binary)+1)
+
 		for _, content := range binary {
 			text = append(text, `\x`+hex.EncodeToString([]byte(content)))
 		}
@@ -134,6 +137,7 @@ func TestPausedMessageKeepsItsRecord(t *testing.T) {
 	message := func() string {
 		return strings.Replace(eventJSON("too long", body, `"size": "huge"`, `"created_at": "2026-01-02T03:04:05Z"`), "payload", "body", 1)
 	}
+
 	emit(t, f, message())
 	expectValues(t, f, body)
 	topic := f.Service + ".order.created"
@@ -143,6 +147,7 @@ func TestPausedMessageKeepsItsRecord(t *testing.T) {
 	if shown := f.Walrelay(t, 0, "dead-letter", "show", f.DB.Text(t, "SELECT event_id FROM outbox_dead_letter")); !strings.Contains(shown, "1e1000000") {
 		t.Errorf("dead-letter show lacks the payload:\n%s", shown)
 	}
+
 	f.Walrelay(t, 0, "resume", "--topic", topic)
 	expectValues(t, f, body, body)
 	for _, record := range f.Events(t, 2) {
@@ -209,6 +214,7 @@ func TestOversizedMessageHaltsTheRelayWithAWayPast(t *testing.T) {
 	if peak := fixture.PeakMemory(first.Pid()); peak > 64<<20 {
 		t.Errorf("%d MiB were resident", peak>>20)
 	}
+
 	f.DB.Exec(t, fmt.Sprintf(large, "outbox"))
 	emit(t, f, eventJSON("a", "2"))
 	code := first.Code(t)
@@ -217,6 +223,7 @@ func TestOversizedMessageHaltsTheRelayWithAWayPast(t *testing.T) {
 		t.Fatalf("exit code %d\n%s", code, first.Log())
 	}
 	awaitInactiveSlot(t, f)
+
 	f.DB.Exec(t, advance)
 	second := f.Binary(t).Ready(t)
 	expectValues(t, f, "1", "2")
@@ -228,6 +235,7 @@ func TestRelayWithoutThePrefixIsRefused(t *testing.T) {
 	f := newFixture(t)
 	f.Relay(t).Ready(t).Stop(t)
 	emit(t, f, eventJSON("a", "1"))
+
 	var forget string
 	for _, prefix := range []string{"", "other"} {
 		f.Setenv("REPLICATION_MESSAGE_PREFIX", prefix)
@@ -237,6 +245,7 @@ func TestRelayWithoutThePrefixIsRefused(t *testing.T) {
 		}
 		forget = err.Error()[strings.Index(err.Error(), "DELETE FROM"):]
 	}
+
 	f.Setenv("REPLICATION_MESSAGE_PREFIX", "outbox")
 	r := f.Relay(t).Ready(t)
 	expectValues(t, f, "1")
@@ -254,6 +263,7 @@ func TestLostSlotIsReportedAsAnIncompleteGap(t *testing.T) {
 	f.Relay(t).Ready(t).Stop(t)
 	emit(t, f, eventJSON("a", "1"))
 	awaitInactiveSlot(t, f)
+
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
 	r := f.Relay(t).Ready(t)
 	emit(t, f, eventJSON("a", "2"))
@@ -269,6 +279,7 @@ func TestAdviceThatDropsTheSlotNamesTheMessages(t *testing.T) {
 	f := newFixture(t)
 	f.Relay(t).Ready(t).Stop(t)
 	awaitInactiveSlot(t, f)
+
 	f.DB.Exec(t, insertSQL("1"))
 	if output := f.Walrelay(t, 0, "slot", "drop", "--yes"); !strings.Contains(output, "logical messages: they are LOST") {
 		t.Errorf("slot drop does not warn:\n%s", output)

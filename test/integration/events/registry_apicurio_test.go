@@ -17,6 +17,7 @@ func TestApicurio(t *testing.T) {
 	harness.Only(t, harness.Apicurio)
 	registry := harness.StartApicurio(t)
 	registry.Register(t, "amount", `{"$schema": "http://json-schema.org/draft-07/schema#", "type": "number"}`)
+
 	for _, c := range []struct{ mode, delivery string }{{"wal", "at-least-once"}, {"polling", "at-least-once"}, {"wal", "exactly-once"}} {
 		t.Run(c.mode+"/"+c.delivery, func(t *testing.T) {
 			f := fixture.New(t, fixture.Set("RELAY_MODE", c.mode), fixture.Set("RELAY_DELIVERY", c.delivery),
@@ -24,6 +25,7 @@ func TestApicurio(t *testing.T) {
 			id := registry.Register(t, f.Service+".order.created-value",
 				`{"$schema": "http://json-schema.org/draft-07/schema#", "type": "object", "properties": {"total": {"$ref": "amount.json"}}}`,
 				sr.SchemaReference{Name: "amount.json", Subject: "amount", Version: 1})
+
 			f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES
 				('Order', 'first', 'OrderCreated', '{"total": 1}'), ('Order', 'invalid', 'OrderCreated', '{"total": "1"}'),
 				('Order', 'unregistered', 'OrderPaid', '{}'), ('Order', 'last', 'OrderCreated', '{"total": 1}')`)

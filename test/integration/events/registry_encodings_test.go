@@ -71,10 +71,12 @@ func TestConfluentDeserializers(t *testing.T) {
 				registry.RegisterSchema(t, topic+"-value", sr.Schema{Type: c.typ, Schema: fmt.Sprintf(c.order, extra),
 					References: []sr.SchemaReference{{Name: c.reference, Subject: c.reference, Version: 1}}})
 			}
+
 			write := func(extra string) {
 				f.DB.Exec(t,
 					"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'k', 'OrderCreated', '"+fmt.Sprintf(payload, extra)+"')")
 			}
+
 			command := func(want int, args ...string) string {
 				t.Helper()
 				b := fixture.Command(t, f.Environ(), args...)
@@ -102,10 +104,12 @@ func TestConfluentDeserializers(t *testing.T) {
 			relay.Stop(t)
 			write("")
 			relay = f.Binary(t).Ready(t)
+
 			args := []string{"testdata/deserialize.py", registry.URL, topic}
 			for _, r := range f.Events(t, 3) {
 				args = append(args, hex.EncodeToString(r.Value))
 			}
+
 			relay.Stop(t)
 			got := strings.Split(output(t, python, args...), "\n")
 			want := []string{fmt.Sprintf(c.decoded, ""), fmt.Sprintf(c.decoded, coupon), fmt.Sprintf(c.decoded, c.omitted)}
@@ -130,10 +134,12 @@ func installPython(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	venv := filepath.Join(cache, "walrelay", fmt.Sprintf("confluent-python-%.4x", sha256.Sum256(text)))
 	python := filepath.Join(venv, "bin", "python")
 	complete := filepath.Join(venv, "complete")

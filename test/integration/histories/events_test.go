@@ -67,6 +67,7 @@ func (w *world) write(kind, key string) {
 	if err := w.conn.QueryRow(w.t.Context(), w.table.insertSQL(e)).Scan(&e.id); err != nil {
 		w.t.Fatal(err)
 	}
+
 	row := w.table.eventIDColumn() + " = '" + e.id + "'"
 	if strings.HasSuffix(kind, "transient") {
 		w.exec("DELETE FROM outbox WHERE " + row)

@@ -150,6 +150,7 @@ func (t *table) settings() map[string]string {
 		"OUTBOX_COLUMN_AGGREGATE_TYPE": "-",
 		"OUTBOX_PENDING":               t.pendingSetting(),
 	}
+
 	for _, f := range []field{rowID, eventID, aggregateType, aggregateID, eventType, payload, createdAt, publishedAt} {
 		if t.has(f) {
 			settings["OUTBOX_COLUMN_"+string(f)] = t.name(f)

@@ -109,10 +109,12 @@ func checkProblems(t *testing.T, environ, want []string) {
 		if code := r.Code(t); code != 2 {
 			t.Errorf("%v: exit code %d, want 2", args, code)
 		}
+
 		lines := strings.Split(strings.TrimSpace(r.Log()), "\n")
 		if len(lines) != len(want)+1 {
 			t.Errorf("%v: %d lines, want a heading and %d problems", args, len(lines), len(want))
 		}
+
 		for _, piece := range want {
 			if n := strings.Count("\n"+strings.Join(lines, "\n"), "\n  "+piece); n != 1 {
 				t.Errorf("%v: %d lines begin with %q", args, n, piece)

@@ -29,6 +29,7 @@ func TestBrokerUnreachable(t *testing.T) {
 	if code != nethttp.StatusServiceUnavailable {
 		t.Errorf("/readyz: %d, want 503", code)
 	}
+
 	t.Logf("/readyz: %d %s", code, text)
 	fixture.Contains(t, text, "kafka at "+f.Kafka.Brokers()+" cannot be reached", "check KAFKA_BROKERS")
 	time.Sleep(3 * time.Second) // allow several retries, which must not log again
@@ -56,6 +57,7 @@ func get(t *testing.T, url string) (int, string) {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
+
 	text, err := io.ReadAll(res.Body)
 	if err != nil {
 		t.Fatal(err)
@@ -74,6 +76,7 @@ func TestTopicMissing(t *testing.T) {
 	topic := f.Service + ".order.created"
 	r := launch(t, f.Environ())
 	r.await(t, "msg=streaming", 1)
+
 	f.DB.Exec(t, insertRow)
 	id := f.DB.Text(t, "SELECT event_id FROM outbox")
 	r.await(t, `msg="topic cannot be written to"`, 1)
@@ -95,6 +98,7 @@ func TestTopicCreatedInTime(t *testing.T) {
 	f.Setenv("KAFKA_TOPIC_CREATE", "false")
 	r := launch(t, f.Environ())
 	r.await(t, "msg=streaming", 1)
+
 	f.DB.Exec(t, insertRow)
 	r.await(t, `msg="topic cannot be written to"`, 1)
 	createTopic(t, f, f.Service+".order.created")
@@ -139,6 +143,7 @@ func TestPoisonRow(t *testing.T) {
 			f.Setenv("RELAY_ON_POISON", "halt")
 			r := launch(t, f.Environ())
 			r.await(t, "msg=streaming", 1)
+
 			f.DB.Exec(t, insertRow)
 			f.DB.Exec(t, c.insert)
 			f.DB.Exec(t, insertRow)
@@ -146,6 +151,7 @@ func TestPoisonRow(t *testing.T) {
 			id := f.DB.Text(t, "SELECT event_id FROM outbox ORDER BY id OFFSET 1 LIMIT 1")
 			fixture.Contains(t, message, "event "+id, "row 2")
 			fixture.Contains(t, message, c.want...)
+
 			discard := regexp.MustCompile(`UPDATE "public"\."outbox" SET "published_at" = now\(\) WHERE "id" = 2`).FindString(message)
 			if discard == "" {
 				t.Errorf("no statement to discard the event in: %s", message)
@@ -160,6 +166,7 @@ func TestPoisonRow(t *testing.T) {
 			if discard == "" {
 				return
 			}
+
 			f.DB.Exec(t, discard)
 			r = launch(t, f.Environ())
 			f.Events(t, 2)

@@ -54,9 +54,11 @@ func (c refusal) test(t *testing.T, server *harness.Server) {
 		t.Cleanup(func() { f.DB.DropRole(t, role) })
 		f.Setenv("DATABASE_URL", roleURL(t, f.DB, role))
 	}
+
 	for _, sql := range c.sql {
 		f.DB.Exec(t, names.Replace(sql))
 	}
+
 	for name, value := range c.env {
 		f.Setenv(name, names.Replace(value))
 	}

@@ -36,6 +36,7 @@ func launch(t *testing.T, environ []string, args ...string) process {
 	if len(args) == 0 {
 		args = []string{"run"}
 	}
+
 	r := process{fixture.Command(t, environ, args...)}
 	t.Cleanup(func() {
 		t.Logf("printed:\n%s", r.Log())
@@ -57,6 +58,7 @@ func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), fixture.Limit)
 	defer cancel()
+
 	for !is() {
 		select {
 		case <-ctx.Done():
@@ -73,6 +75,7 @@ func (r process) message(t *testing.T, code int) string {
 	if got := r.Code(t); got != code {
 		t.Errorf("exit code %d, want %d", got, code)
 	}
+
 	var found []string
 	for line := range strings.Lines(postgres.InlineSQL(r.Log())) {
 		if !strings.HasPrefix(line, "time=") {

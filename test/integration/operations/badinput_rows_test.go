@@ -42,16 +42,19 @@ func TestUnusualRows(t *testing.T) {
 				fixture.Set("OUTBOX_PENDING", "status=NEW"), fixture.Set("OUTBOX_PUBLISHED", "status=SENT"),
 				fixture.Set("ROUTER_TOPIC", "{service}.{body.kind}"), fixture.Set("ROUTER_HEADERS", "note"),
 				fixture.Set("ROUTER_PARTITION", "part"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "4"))
+
 			f.DB.Exec(t,
 				`CREATE TABLE messages (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text, owner text NOT NULL, body text, note text, options text, part int,
 				status text NOT NULL DEFAULT 'NEW', created_at timestamptz NOT NULL DEFAULT clock_timestamp())`)
 			if b := fixture.Command(t, f.Environ(), "migrate", "up"); b.Code(t) != 0 {
 				t.Fatal(b.Log())
 			}
+
 			r := f.Relay(t).Ready(t)
 			for _, row := range unusualRows {
 				f.DB.Exec(t, "INSERT INTO messages (name, "+row.columns+") VALUES ('"+row.name+"', "+row.values+")")
 			}
+
 			f.DB.Exec(t, `INSERT INTO messages (name, owner, body, status) VALUES ('whose status nobody knows', 'z', '{"kind": "order"}', 'HALF-DONE')`)
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM messages WHERE status = 'NEW'")
 			published := 0
@@ -60,6 +63,7 @@ func TestUnusualRows(t *testing.T) {
 					published++
 				}
 			}
+
 			records := f.Events(t, published)
 			for _, row := range unusualRows {
 				id := f.DB.Text(t, "SELECT id FROM messages WHERE name = '"+row.name+"'")
@@ -67,10 +71,12 @@ func TestUnusualRows(t *testing.T) {
 				if (why == "") != (row.reason == "") || !strings.Contains(why, row.reason) {
 					t.Errorf("%s: dead-letter reason is %q, want %q", row.name, why, row.reason)
 				}
+
 				for _, record := range records {
 					if event, _ := harness.HeaderOf(record, "event_id"); event != id {
 						continue
 					}
+
 					name, want, _ := strings.Cut(row.headers, "=")
 					if got, _ := harness.HeaderOf(record, name); got != want {
 						t.Errorf("%s: header %s is %q, want %q", row.name, name, got, want)
@@ -80,6 +86,7 @@ func TestUnusualRows(t *testing.T) {
 					}
 				}
 			}
+
 			if status := f.DB.Text(t, "SELECT status FROM messages WHERE owner = 'z'"); status != "HALF-DONE" {
 				t.Errorf("the unconfigured status was changed to %s", status)
 			}

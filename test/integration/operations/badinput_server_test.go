@@ -25,6 +25,7 @@ func TestWrongPassword(t *testing.T) {
 	if err := os.WriteFile(path, append([]byte("host all "+role+" 127.0.0.1/32 scram-sha-256\n"), rules...), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	f.DB.Exec(t, "SELECT pg_reload_conf()")
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "{scram-sha-256}",
 		"SELECT array_agg(auth_method) FROM pg_hba_file_rules WHERE '"+role+"' = ANY (user_name)")
@@ -74,6 +75,7 @@ func TestSlotDroppedWhileDown(t *testing.T) {
 	f := newFixture(t, harness.Postgres(t), harness.Kafka(t))
 	first := launch(t, f.Environ())
 	first.await(t, "slot created", 1)
+
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 1)
 	first.Stop(t)
@@ -83,6 +85,7 @@ func TestSlotDroppedWhileDown(t *testing.T) {
 	second.await(t, "the slot is gone: publishing pending rows from the table", 1)
 	f.Events(t, 2)
 	second.await(t, "handover complete", 1)
+
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 3)
 	second.Stop(t)
@@ -97,6 +100,7 @@ func TestTooOld(t *testing.T) {
 		t.Errorf("migrate up: exit code %d, want 1", code)
 	}
 	fixture.Contains(t, migrate.Log(), "walrelay: PostgreSQL 13.", "too old", "14 or newer")
+
 	f.DB.Exec(t, "CREATE TABLE outbox (id bigint PRIMARY KEY, published_at timestamptz)")
 	f.DB.Exec(t, "INSERT INTO outbox VALUES (1)")
 	fixture.Contains(t, launch(t, f.Environ()).message(t, 1), "does not recognize a connection parameter", "walrelay needs PostgreSQL 14 or later")
@@ -109,6 +113,7 @@ func TestTwoRelays(t *testing.T) {
 	f := newFixture(t, harness.Postgres(t), harness.Kafka(t))
 	first := launch(t, f.Environ())
 	first.await(t, "slot created", 1)
+
 	second := launch(t, f.Environ())
 	second.await(t, "standby: another relay holds the lock of this table", 1)
 	f.DB.Exec(t, insertRow)

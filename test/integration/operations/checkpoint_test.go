@@ -43,6 +43,7 @@ func TestDamagedCheckpoint(t *testing.T) {
 	if i < 0 || len(findings[i].Fix) != 1 || !strings.Contains(findings[i].Fix[0].Text, advice) {
 		t.Fatalf("doctor does not advise %s: %v", advice, findings)
 	}
+
 	relay = f.Relay(t)
 	relay.Await(t, advice)
 	f.DB.Exec(t, insertOrder)

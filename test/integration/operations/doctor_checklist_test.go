@@ -27,16 +27,19 @@ func TestProductionChecklist(t *testing.T) {
 		if err := json.Unmarshal([]byte(command.Log()), &report); err != nil || code != 0 || !report.Well {
 			t.Fatalf("exit code %d, %v:\n%s", code, err, command.Log())
 		}
+
 		for _, finding := range report.Findings {
 			if finding.Status == "todo" {
 				t.Errorf("checklist item %s is among the findings", finding.Check)
 			}
 		}
+
 		for _, item := range report.Checklist {
 			checks = append(checks, item.Check)
 		}
 		return checks
 	}
+
 	before := open("ROUTER_TOPIC=", "HTTP_ADDR=off", "KAFKA_TOPIC_REPLICATION_FACTOR=1")
 	after := open("ROUTER_TOPIC={service}.{aggregate}", "HTTP_ADDR=:0", "OUTBOX_RETENTION=7d")
 	for check, fixed := range map[string]bool{"order": true, "retention": true, "metrics": true, "replication": false, "kafka tls": false, "role": false} {
@@ -44,6 +47,7 @@ func TestProductionChecklist(t *testing.T) {
 			t.Errorf("%s: open items are %q, and %q after the fixes", check, before, after)
 		}
 	}
+
 	if slices.Contains(before, "postgres tls") {
 		t.Errorf("a loopback connection needs no TLS, but the open items are %q", before)
 	}
@@ -65,6 +69,7 @@ func TestChecklistOfAReplicatedClusterWithTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for minISR, open := range map[string]bool{"1": true, "2": false} {
 		brokers, err := kfake.NewCluster(kfake.NumBrokers(3), kfake.TLS(&tls.Config{Certificates: []tls.Certificate{certificate}}),
 			kfake.SeedTopics(1, "orders"), kfake.BrokerConfigs(map[string]string{"min.insync.replicas": minISR}))
@@ -72,6 +77,7 @@ func TestChecklistOfAReplicatedClusterWithTLS(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(brokers.Close)
+
 		command := fixture.Command(t, append(f.Environ(), "KAFKA_BROKERS="+brokers.ListenAddrs()[0], "KAFKA_TLS=true", "KAFKA_TLS_CA_FILE="+ca.File,
 			"ROUTER_TOPIC=orders"), "doctor")
 		code := command.Code(t)

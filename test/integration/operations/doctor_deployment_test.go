@@ -37,6 +37,7 @@ func newDeployment(t *testing.T, kafka *harness.Cluster, opts ...harness.Option)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.env["DATABASE_URL"] = strings.Replace(c.db.URL(), as.User+"@", "walrelay@", 1)
 	c.db.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) VALUES ('Order', '1', 'OrderCreated', '{}', now())")
 	return c
@@ -98,6 +99,7 @@ func (c *deployment) runDoctor(t *testing.T, more map[string]string) (bad []find
 	if code := cmd.ProcessState.ExitCode(); code != 0 != failed || code > 1 {
 		t.Errorf("exit code %d, %v, after:\n%s", code, err, out)
 	}
+
 	// The minor version of the test server is not part of a deployment, and no test can upgrade it.
 	return slices.DeleteFunc(bad, func(f finding) bool { return strings.HasPrefix(f.line, "warn  version") }), out
 }
@@ -112,11 +114,13 @@ func (c *deployment) applyFix(t *testing.T, f finding, more map[string]string) m
 	if more == nil {
 		more = make(map[string]string)
 	}
+
 	for _, text := range f.steps {
 		parts := step.FindStringSubmatch(text)
 		if parts == nil {
 			t.Fatalf("unrecognized step %q", text)
 		}
+
 		switch {
 		case parts[1] == "psql>":
 			c.db.Exec(t, parts[2])

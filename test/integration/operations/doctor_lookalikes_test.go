@@ -62,12 +62,14 @@ func TestRecordsThatResembleAnotherPartitioner(t *testing.T) {
 	client := f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	f.Setenv("ROUTER_TOPIC", topic)
 	f.DB.Exec(t, "ALTER TABLE outbox ADD part int DEFAULT 1; "+insertOrder)
+
 	spread := func(key []byte) {
 		err := client.ProduceSync(t.Context(), &kgo.Record{Topic: topic, Key: key}, &kgo.Record{Topic: topic, Key: key, Partition: 1}).FirstErr()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	spread(nil)
 	spread([]byte{})
 	silent(t, f.Doctor(t), "partitioner", "records")
@@ -110,6 +112,7 @@ func TestDeletesOfRetention(t *testing.T) {
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox")
 	relay.Stop(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "20", deletesSQL)
+
 	silent(t, withChecklist(t, f), "deletes", "deleted rows")
 	expectFinding(t, f, "skip", "deletes", "OUTBOX_RETENTION, or the application's")
 	silent(t, fixture.Doctor(t, append(f.Environ(), "OUTBOX_RETENTION=0s")), "deletes")

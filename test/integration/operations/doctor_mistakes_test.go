@@ -131,6 +131,7 @@ func (c *deployment) atProvider(t *testing.T) {
 	} {
 		c.db.Exec(t, statement)
 	}
+
 	c.restart(t)
 	bad, out := c.runDoctor(t, nil)
 	fixes := []string{`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 12GB in the parameter group"}
@@ -140,11 +141,13 @@ func (c *deployment) atProvider(t *testing.T) {
 	if len(bad) != len(fixes) || strings.Contains(out, "ALTER") {
 		t.Errorf("want %d lines, and nothing that RDS refuses:\n%s", len(fixes), out)
 	}
+
 	for _, want := range append(fixes, "PostgreSQL 1", ", Amazon RDS") {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing:\n%s", want, out)
 		}
 	}
+
 	// Only Amazon's build of PostgreSQL lets the members of that role replicate, so the finding remains here.
 	for _, f := range bad {
 		if strings.HasPrefix(f.line, "fail  replication") {
@@ -161,6 +164,7 @@ func (c *deployment) testMistake(t *testing.T, m mistake) {
 	if c.server.Major < m.from || m.until != 0 && c.server.Major > m.until {
 		t.Skipf("not on PostgreSQL %d", c.server.Major)
 	}
+
 	for _, statement := range m.sql {
 		c.db.Exec(t, statement)
 	}
@@ -170,6 +174,7 @@ func (c *deployment) testMistake(t *testing.T, m mistake) {
 	if m.do != nil {
 		m.do(t, c)
 	}
+
 	bad, out := c.runDoctor(t, m.env)
 	if len(bad) != 1 || !strings.HasPrefix(bad[0].line, m.want) || !strings.Contains(bad[0].line, m.contains) {
 		t.Errorf("want one line, %q with %q:\n%s", m.want, m.contains, out)
@@ -177,6 +182,7 @@ func (c *deployment) testMistake(t *testing.T, m mistake) {
 	if m.todo != "" && !strings.Contains(out, "\ntodo  "+m.todo) {
 		t.Errorf("the checklist lacks %q:\n%s", m.todo, out)
 	}
+
 	more := m.env
 	for _, f := range bad {
 		more = c.applyFix(t, f, more)

@@ -43,6 +43,7 @@ func TestDoctorKeepsWalsendersForBackups(t *testing.T) {
 	if findings := f.Doctor(t); warns(findings, "pg_basebackup") {
 		t.Errorf("one relay leaves enough: %+v", findings)
 	}
+
 	findings := fixture.Doctor(t, append(f.Environ(), "RELAY_SHARDS=2"))
 	if !warns(findings, "max_wal_senders leaves 1 of 3: pg_basebackup needs 2") || !warns(findings, "max_replication_slots leaves 0 of 2: pg_basebackup needs 1") {
 		t.Errorf("two shards: %+v", findings)

@@ -41,6 +41,7 @@ func TestDoctorChecksTheRegistry(t *testing.T) {
 	f := fixture.New(t)
 	f.DB.Exec(t, insertOrder)
 	f.Setenv("ROUTER_SCHEMA_CHECK", "true")
+
 	for _, c := range []struct {
 		code   int
 		body   string
@@ -64,17 +65,20 @@ func TestDoctorDetectsAnotherPartitioner(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
 	f.DB.Exec(t, insertOrder)
+
 	client := f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	for _, worker := range []sink.Partitioner{sink.CRC32, sink.FNV1a, sink.Murmur2} {
 		topic := f.Kafka.Topic(t, 3)
 		f.Setenv("ROUTER_TOPIC", topic)
 		expectFinding(t, f, "skip", "partitioner", "too few keys")
+
 		var records []*kgo.Record
 		for n := range 30 {
 			r := &kgo.Record{Topic: topic, Key: fmt.Append(nil, n)}
 			r.Partition, _ = worker.Partition(r.Key, 3)
 			records = append(records, r)
 		}
+
 		if err := client.ProduceSync(t.Context(), records...).FirstErr(); err != nil {
 			t.Fatal(err)
 		}
@@ -91,11 +95,13 @@ func TestDoctorAndRunRejectUncompactedCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(cluster.Close)
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(cluster.ListenAddrs()...))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	f := fixture.New(t, fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Set("KAFKA_BROKERS", cluster.ListenAddrs()[0]))
 	expectFinding(t, f, "fail", "checkpoints", "cleanup.policy=compact")
 	relay := f.Relay(t)
@@ -151,6 +157,7 @@ func TestDoctorDoesNotPassAnUntestedTrigger(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.Set("RELAY_AFTER_PUBLISH", action))
 			expectFinding(t, f, "skip", "triggers", "could not be tested")
+
 			f.DB.Exec(t, `CREATE FUNCTION frozen() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'events are final'; END $$;
 				CREATE TRIGGER frozen BEFORE UPDATE OR DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION frozen()`)
 			expectFinding(t, f, "warn", "triggers", "trigger frozen may reject")
@@ -171,6 +178,7 @@ func TestDoctorAgreesWithRunWithoutTheStateTable(t *testing.T) {
 	if err := f.Relay(t).Wait(t); !strings.Contains(fmt.Sprint(err), "RELAY_EXISTING_ROWS=skip") {
 		t.Errorf("run: %v", err)
 	}
+
 	f.Setenv("RELAY_EXISTING_ROWS", "auto")
 	expectFinding(t, f, "warn", "state", "will try to create it")
 	expectFinding(t, f, "ok", "rows", "")

@@ -46,9 +46,11 @@ func TestMistakesOfAModel(t *testing.T) {
 		}
 		return findings
 	}
+
 	f.DB.Exec(t, insert+`('Order', '1', 'Created', '"text"', '{"a": ""}', NULL, now()), ('Order', '1', 'Created', '"42"', NULL, 'k', 'epoch'),
 		('Order', '1', 'Created', NULL, NULL, NULL, NULL)`)
 	check(false)
+
 	f.DB.Exec(t, insert+`('Order', '2', 'Created', '{}', NULL, NULL, '0001-01-01'), ('Order', '3', 'Created', '{}', NULL, '', NULL),
 		('Order', '4', 'Created', to_jsonb('{"total": 9}'::text), NULL, NULL, now()), ('Order', '5', 'Created', '{}', '{"correlation_id": null}', NULL, now())`)
 	applyFix(t, f, warning(t, check(true), mistakes[0]))
@@ -92,6 +94,7 @@ func TestRowIDThatHasLostItsIdentity(t *testing.T) {
 	if findings := f.Doctor(t); warns(findings, text) {
 		t.Errorf("after the fix: %+v", findings)
 	}
+
 	// An application's own table may get its ids from the ORM.
 	f.DB.Exec(t, "ALTER TABLE outbox ALTER id DROP IDENTITY, DROP partition_key")
 	if findings := f.Doctor(t); warns(findings, text) {

@@ -30,6 +30,7 @@ func TestManualSlotCommands(t *testing.T) {
 	relay := f.Binary(t).Ready(t)
 	f.Events(t, 2)
 	awaitReader(t, f)
+
 	slotPrints(t, f, 1, []string{"is in use by walrelay", "stop the relay first"}, "advance", "--yes")
 	relay.Stop(t)
 	f.Settled(t)
@@ -45,6 +46,7 @@ func TestSlotWaitsForWriters(t *testing.T) {
 	if _, err := app.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()"); err != nil {
 		t.Fatal(err)
 	}
+
 	created := make(chan struct{})
 	go func() {
 		defer close(created)
@@ -67,6 +69,7 @@ func TestDropSlotInUse(t *testing.T) {
 	fixture.Commit(t, w, fixture.Order("1"))
 	f.Events(t, 1)
 	awaitReader(t, f)
+
 	slotPrints(t, f, 2, []string{"It is IN USE: walrelay at ", "add --yes"}, "drop")
 	slotPrints(t, f, 0, []string{"It is IN USE", "is dropped"}, "drop", "--yes")
 	fixture.Commit(t, w, fixture.Order("2"))
@@ -96,6 +99,7 @@ func programs(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	folder := t.TempDir()
 	for name, program := range map[string]string{"walrelay": fixture.Build(t), "kafka-topics.sh": self, "kafka-configs.sh": self, "kafka-acls.sh": self} {
 		if err := os.Symlink(program, filepath.Join(folder, name)); err != nil {

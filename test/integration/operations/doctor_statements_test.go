@@ -124,6 +124,7 @@ func TestDoctorDoesNotAdviseMembershipInASuperuser(t *testing.T) {
 	if found := c.findings(t, f); len(found) != 1 || len(found[0].Fix) != 1 || !strings.Contains(found[0].Fix[0].Text, "its owner is a superuser") {
 		t.Errorf("with daily partitions: %+v", found)
 	}
+
 	// The relay leaves partitions with other names alone, and deletes their rows individually.
 	f.DB.Exec(t, `DO $$ DECLARE name text; BEGIN FOR name IN SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = 'outbox'::regclass LOOP
 		EXECUTE format('ALTER TABLE %s RENAME TO own_%1$s', name); END LOOP; END $$`)
@@ -138,11 +139,13 @@ func (c cure) prepare(t *testing.T) *fixture.Fixture {
 	if c.partitioned {
 		opts = append(opts, fixture.Partitioned())
 	}
+
 	f := fixture.New(t, opts...)
 	major, _ := strconv.Atoi(f.DB.Text(t, "SELECT current_setting('server_version_num')::int / 10000"))
 	if major < c.from || c.until != 0 && major > c.until {
 		t.Skipf("not on PostgreSQL %d", major)
 	}
+
 	for _, step := range c.setup {
 		if name, value, ok := strings.Cut(step, "="); ok {
 			f.Setenv(name, value)
@@ -150,6 +153,7 @@ func (c cure) prepare(t *testing.T) *fixture.Fixture {
 			t.Fatal(b.Log())
 		}
 	}
+
 	names := strings.NewReplacer("{role}", f.UseRelayRole(t), "{pub}", f.DB.Name, "{db}", f.DB.Name)
 	f.DB.Exec(t, names.Replace("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'OrderCreated', '{}'); "+c.sql))
 	for _, setting := range c.env {
@@ -185,6 +189,7 @@ func (c cure) test(t *testing.T) {
 		t.Fatalf("want one finding of %q with %q: %+v", c.check, c.text, f.Doctor(t))
 	}
 	fixture.Contains(t, fmt.Sprint(found[0].Fix), c.fix)
+
 	for _, step := range found[0].Fix {
 		if step.How == "sql" {
 			f.DB.Exec(t, step.Text)
@@ -192,6 +197,7 @@ func (c cure) test(t *testing.T) {
 			execute(t, f, statement, strings.Contains(step.Text, "replication=database"))
 		}
 	}
+
 	if left := c.findings(t, f); len(left) > 0 {
 		t.Errorf("after %+v: %+v", found[0].Fix, left)
 	}
@@ -203,6 +209,7 @@ func execute(t *testing.T, f *fixture.Fixture, statement string, replication boo
 		f.DB.Exec(t, statement)
 		return
 	}
+
 	conn, err := pgconn.Connect(t.Context(), f.DB.URL()+"&replication=database")
 	if err != nil {
 		t.Fatal(err)
@@ -225,6 +232,7 @@ func TestDoctorExplainsAGeneratedColumnThatCannotBeStreamed(t *testing.T) {
 			if len(found) != 1 || !strings.Contains(found[0].Text, "omits generated columns") || len(found[0].Fix) != 1 || found[0].Fix[0].How != "do" {
 				t.Fatalf("got %+v", found)
 			}
+
 			f.Setenv("OUTBOX_COLUMN_PARTITION_KEY", "payload.shop")
 			if left := c.findings(t, f); len(left) > 0 {
 				t.Errorf("with the JSON field: %+v", left)

@@ -37,22 +37,26 @@ func tool(name string, args []string) int {
 	transactional := flags.String("transactional-id", "", "")
 	var operations list
 	flags.Var(&operations, "operation", "")
+
 	for _, verb := range []string{"create", "alter", "add"} {
 		flags.Bool(verb, false, "")
 	}
 	if err := flags.Parse(args); err != nil {
 		return 2
 	}
+
 	opts := []kgo.Opt{kgo.SeedBrokers(strings.Split(*servers, ",")...)}
 	if password := os.Getenv(envAdmin); password != "" {
 		opts = append(opts, kgo.SASL(plain.Auth{User: "admin", Pass: password}.AsMechanism()))
 	}
+
 	client, err := kgo.NewClient(opts...)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, name+":", err)
 		return 1
 	}
 	defer client.Close()
+
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	admin := kadm.NewClient(client)
@@ -93,6 +97,7 @@ func allow(ctx context.Context, client *kgo.Client, principal, topic, transactio
 		if err != nil {
 			return err
 		}
+
 		c := kmsg.NewCreateACLsRequestCreation()
 		c.ResourceType = kmsg.ACLResourceTypeTopic
 		c.ResourceName = topic
@@ -104,12 +109,14 @@ func allow(ctx context.Context, client *kgo.Client, principal, topic, transactio
 		if pattern == "prefixed" {
 			c.ResourcePatternType = kmsg.ACLResourcePatternTypePrefixed
 		}
+
 		c.Principal = principal
 		c.Host = "*"
 		c.Operation = op
 		c.PermissionType = kmsg.ACLPermissionTypeAllow
 		req.Creations = append(req.Creations, c)
 	}
+
 	resp, err := req.RequestWith(ctx, client)
 	if err != nil {
 		return err

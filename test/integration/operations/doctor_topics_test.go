@@ -27,6 +27,7 @@ func TestDoctorNamesTheSettingsThatATopicLacks(t *testing.T) {
 		}
 		f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('"+aggregate+"', '1', 'created')")
 	}
+
 	create("defaults", 1, nil)
 	create("larger", 6, map[string]*string{"cleanup.policy": new("delete,compact"), "min.cleanable.dirty.ratio": new("0.5")})
 	if got := problemsOf(t, f, "topic config"); len(got) > 0 {

@@ -15,16 +15,19 @@ func TestDeferredTriggerCreatedAfterTheFunctions(t *testing.T) {
 		if b := fixture.Command(t, f.Environ(), "migrate", "up", "--functions"); b.Code(t) != 0 {
 			t.Fatal(b.Log())
 		}
+
 		f.UseRelayRole(t)
 		f.DB.Exec(t, `CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
 			CREATE CONSTRAINT TRIGGER note AFTER INSERT ON outbox INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION note()`)
 		unsafe := func() []fixture.Finding {
 			return slices.DeleteFunc(f.Doctor(t), func(x fixture.Finding) bool { return !strings.Contains(x.Text, "trigger note on public.outbox") })
 		}
+
 		want := "warn"
 		if server.Major >= 18 {
 			want = "fail"
 		}
+
 		found := unsafe()
 		if len(found) != 1 || string(found[0].Status) != want {
 			t.Fatalf("got %v, want one finding with %s", found, want)

@@ -27,6 +27,7 @@ func TestDoctorChangesNothing(t *testing.T) {
 	c.db.Exec(t, "SELECT pg_create_logical_replication_slot('walrelay', 'pgoutput')")
 	c.db.Exec(t,
 		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n::text, 'OrderCreated', '{}' FROM generate_series(1, 10) n")
+
 	topics := func() string {
 		all, err := kadm.NewClient(kafka.Client(t)).ListTopicsWithInternal(t.Context())
 		if err != nil {
@@ -34,6 +35,7 @@ func TestDoctorChangesNothing(t *testing.T) {
 		}
 		return fmt.Sprint(all.Names())
 	}
+
 	for _, delivery := range []string{"at-least-once", "exactly-once"} {
 		before := c.db.Text(t, catalogue)
 		had := topics()

@@ -41,6 +41,7 @@ func TestDoctorWithoutServers(t *testing.T) {
 			if len(failed) != len(test.want) {
 				t.Fatalf("got %d failures, want %d:\n%s", len(failed), len(test.want), out)
 			}
+
 			for i, f := range failed {
 				if !strings.Contains(f.line, test.want[i]) {
 					t.Errorf("want %q in %q", test.want[i], f.line)

@@ -21,6 +21,7 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 		INSERT INTO events (aggregate_id, event_type, payload, context)
 		SELECT 'order-' || n, 'shop.Created' || n % 2, jsonb_build_object('secret', n, 'total', 9.90), jsonb_build_object('tenant', 't' || n)
 		FROM generate_series(1, 6) n`)
+
 	topic := f.Kafka.Topic(t, 1)
 	client := f.Kafka.Client(t)
 	for name, value := range map[string]string{
@@ -29,12 +30,14 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 	} {
 		f.Setenv(name, value)
 	}
+
 	produce := func(r *kgo.Record) {
 		r.Topic = topic
 		if err := client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	produce(&kgo.Record{Key: []byte("other"), Value: []byte(`{"envelope": 1}`), Headers: []kgo.RecordHeader{{Key: "unrelated"}}})
 	produce(&kgo.Record{Key: []byte("ambiguous"), Value: []byte(`{}`), Headers: []kgo.RecordHeader{{Key: "unrelated"}}})
 	expectFinding(t, f, "skip", "records", "nothing was compared")
@@ -49,10 +52,12 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 			},
 		})
 	}
+
 	findings := f.Doctor(t)
 	if all := fmt.Sprint(findings); strings.Contains(all, `"secret"`) || strings.Contains(all, "=secret") || strings.Contains(all, "unrelated") {
 		t.Errorf("doctor prints a payload, a token, or the header of an unpaired record: %s", all)
 	}
+
 	key := warning(t, findings, "6 of 6")
 	headers := warning(t, findings, `"__TypeId__"`)
 	fixture.Contains(t, fmt.Sprint(key.Fix), "OUTBOX_COLUMN_PARTITION_KEY=id")
@@ -72,6 +77,7 @@ func TestDoctorComparesRecordsBeforeAndAfterTheCutover(t *testing.T) {
 	f.Setenv("ROUTER_TOPIC", topic)
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) VALUES ('Order', '1', 'Created', '1', now())")
 	id := []byte(f.DB.Text(t, "SELECT event_id FROM outbox"))
+
 	produce := func(key string, headers ...kgo.RecordHeader) {
 		r := &kgo.Record{Topic: topic, Key: []byte(key), Value: []byte("1"), Headers: headers}
 		own, _ := sink.Murmur2.Partition(r.Key, 2)
@@ -80,6 +86,7 @@ func TestDoctorComparesRecordsBeforeAndAfterTheCutover(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	produce("1", kgo.RecordHeader{Key: "event_id", Value: id}, kgo.RecordHeader{Key: "id", Value: id},
 		kgo.RecordHeader{Key: "__TypeId__", Value: []byte("Created")})
 	expectFinding(t, f, "warn", "records", "__TypeId__")
@@ -92,6 +99,7 @@ func TestDoctorComparesRecordsBeforeAndAfterTheCutover(t *testing.T) {
 	silent(t, f.Doctor(t), "records")
 	produce("1", kgo.RecordHeader{Key: "source", Value: []byte("payments")})
 	expectFinding(t, f, "skip", "records", `"source"`)
+
 	findings := f.Doctor(t)
 	silent(t, findings, "records")
 	warning(t, findings, "on another partition")

@@ -33,6 +33,7 @@ func TestEmbeddedRelayHasTheCommandsAlertMetrics(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := fixture.New(t)
 	command := f.Binary(t).Ready(t)
 	var needed []string
@@ -64,6 +65,7 @@ func TestMonitorOverlapsWithRun(t *testing.T) {
 	r := f.Relay(t, embedded, func(o *relay.Options) {
 		o.Registry.MustRegister(metrics.NewGauge(metrics.GaugeOpts{Name: "walrelay_build_info", Help: "The program's own."}))
 	})
+
 	monitor := func() (stop func()) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var group sync.WaitGroup
@@ -77,6 +79,7 @@ func TestMonitorOverlapsWithRun(t *testing.T) {
 	fixture.Await(t, "metrics while Run and Monitor overlap", monitored)
 	stopFirst()
 	fixture.Await(t, "metrics after Monitor has returned", monitored)
+
 	stopSecond := monitor()
 	r.Stop(t)
 	fixture.Await(t, "metrics after Run has returned", monitored)

@@ -36,6 +36,7 @@ func TestLagIncludesAnEventWhoseTopicCannotBeCreated(t *testing.T) {
 		lag := relay.Status(t).Oldest
 		return lag != nil && *lag >= 10
 	}
+
 	for ctx := fixture.Within(t, 3*fixture.Limit); !lagShows(); { // after a slow query, the relay may not sample for a minute
 		f.DB.Exec(t, insert+"('Order', '1', 'Created')")
 		if timing.Sleep(ctx, 500*time.Millisecond) != nil {

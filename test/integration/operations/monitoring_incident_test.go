@@ -24,8 +24,10 @@ func TestIncidents(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs servers: not with -short")
 	}
+
 	rules := scaledRules(t)
 	w := &world{prometheus: startPrometheus(t, rules), queries: readDashboard(t)}
+
 	// The incidents fill the WAL, which would disturb other tests.
 	server := harness.Fresh(t, harness.NoSync(), harness.Setting("max_connections", "400"),
 		harness.Setting("max_replication_slots", "50"), harness.Setting("max_wal_senders", "50"))
@@ -40,16 +42,19 @@ func TestIncidents(t *testing.T) {
 			})
 		})
 	}
+
 	group.Wait()
 	if t.Failed() || int(ran.Load()) < len(all) {
 		return
 	}
+
 	wanted := slices.Collect(maps.Keys(w.queries))
 	for _, g := range rules.Groups {
 		for _, r := range g.Rules {
 			wanted = append(wanted, r.Alert+" "+r.Labels["severity"])
 		}
 	}
+
 	for i, name := range wanted {
 		if _, covered := w.covered.Load(name); !covered || slices.Contains(wanted[:i], name) {
 			t.Errorf("no incident covers %q, or that name is ambiguous", name)
@@ -80,6 +85,7 @@ func readDashboard(t *testing.T) map[string]string {
 			}
 		}
 	}
+
 	text, err := os.ReadFile("../../../deploy/grafana/walrelay.json")
 	if err == nil {
 		err = json.Unmarshal(text, &board)
@@ -87,6 +93,7 @@ func readDashboard(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	queries := map[string]string{}
 	for _, p := range board.Panels {
 		for _, target := range p.Targets {
@@ -100,6 +107,7 @@ func readDashboard(t *testing.T) map[string]string {
 			queries[name] = target.Expr
 		}
 	}
+
 	labelValues := regexp.MustCompile(`^label_values\((.*), (\w+)\)$`)
 	for _, v := range board.Templating.List {
 		var q struct{ Query string }

@@ -99,14 +99,17 @@ func largeOutage(in *incident) {
 	in.eventsWait()
 	in.shows("graph Pending rows A", is(1500))
 	in.shows("graph Failed attempts per second A", above(0))
+
 	for _, query := range []string{"tile Retained WAL", "graph Slot A", "graph Slot B"} {
 		in.shows(query, above(64<<20))
 	}
+
 	in.shows("graph Waiting time A", above(20))
 	fault.Remove()
 	for _, query := range []string{"graph Latency A", "graph Latency B", "graph Latency C", "graph Latency D"} {
 		in.shows(query, above(10)) // the median too, because nearly all events were late
 	}
+
 	in.shows("graph Events per second A", above(0))
 	in.shows("graph Memory A", above(1<<20))
 	in.await(func() (bool, string) { // the slot releases WAL at a later record of running transactions
@@ -127,12 +130,14 @@ func (m mode) walsenderStalls(in *incident) {
 	if err != nil {
 		in.t.Fatal(err)
 	}
+
 	resume := sync.OnceFunc(func() {
 		if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
 			in.t.Error(err)
 		}
 	})
 	defer resume()
+
 	in.DB.Exec(in.t, m.writeSQL)
 	in.fires("OutboxSlotLagging warning", "OutboxSlotLagging critical")
 	in.shows("tile Slot lag", above(300/speed))
@@ -141,12 +146,14 @@ func (m mode) walsenderStalls(in *incident) {
 	in.reports(func(s relay.Status) bool {
 		return s.Pending == nil && s.Slot != nil && s.LagSeconds != nil && *s.LagSeconds > 300/speed
 	})
+
 	in.DB.Exec(in.t, "UPDATE walrelay_state SET updated_at = now() - interval '2 minutes'")
 	peek := fixture.Command(in.t, append(in.RelayEnviron(in.t), "HTTP_ADDR=off"), "status")
 	if peek.Code(in.t); !strings.Contains(peek.Log(), "The slot is lagging") || !strings.Contains(peek.Log(), "backlog   unknown") {
 		in.t.Errorf("the status from PostgreSQL:\n%s", peek.Log())
 	}
 	fixture.Contains(in.t, publishingWarnings(in.t, in.Fixture, "HTTP_ADDR=off"), "the slot has not advanced")
+
 	resume()
 	other := &harness.Database{Server: in.server, Name: "postgres"}
 	other.Exec(in.t, "CREATE TABLE unrelated AS SELECT generate_series(1, 1000)")
@@ -194,6 +201,7 @@ func slowTable(in *incident) {
 	marking.deploy(in)
 	in.DB.Exec(in.t, `CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1.2); RETURN NULL; END';
 		CREATE TRIGGER slow BEFORE UPDATE ON outbox EXECUTE FUNCTION slow()`)
+
 	in.await(func() (bool, string) {
 		in.DB.Exec(in.t, insertSQL)
 		firing, _, _ := in.prometheus.query(`ALERTS{job="slow-table",alertname="OutboxTickSlow",alertstate="firing"}`)
@@ -209,6 +217,7 @@ func missingTopic(in *incident) {
 	in.DB.Exec(in.t, insertSQL)
 	in.shows("tile Dead letters", is(1))
 	in.expect(`walrelay_sink_records_waiting{job="$job"} > 0`, empty)
+
 	in.fires("OutboxEventsSetAside warning", "OutboxRecordsWaitForTopic warning")
 	in.advises("1 row is dead-lettered")
 	if err := in.broker.Cluster().CreateTopic(topic, 1, nil); err != nil {
@@ -254,6 +263,7 @@ func relaysDie(in *incident) {
 	in.shows("tile Leader", is(0))
 	in.shows("tile Relays", is(0))
 	in.shows("tile Mode", is(0)) // it displays the name of a series, so it would be blank without one
+
 	for _, tile := range []string{"Pending rows", "Oldest pending row", "Slot lag", "Dead letters", "Retained WAL"} {
 		in.shows("tile "+tile, empty)
 	}
@@ -294,6 +304,7 @@ func unsafeKafka(in *incident) {
 	if err := in.broker.Cluster().CreateTopic(topic, 1, map[string]string{"max.message.bytes": "2000"}); err != nil {
 		in.t.Fatal(err)
 	}
+
 	in.start("a")
 	in.DB.Exec(in.t, insertSQL)
 	in.Settled(in.t)
@@ -361,6 +372,7 @@ func TestStatusNamesAnAbsentStandby(t *testing.T) {
 		in.DB.Exec(t, "ALTER SYSTEM SET synchronized_standby_slots = '"+slots+"'")
 		in.DB.Exec(t, "SELECT pg_reload_conf()")
 	}
+
 	in.DB.Exec(t, "SELECT pg_create_physical_replication_slot('node3', true)")
 	require("node3")
 	in.await(func() (bool, string) {

@@ -25,6 +25,7 @@ var lagSeries = regexp.MustCompile(`(?m)^outbox_lag_seconds\S* (\S+)$`)
 func awaitLag(t *testing.T, name string, relay *fixture.Binary, limit time.Duration) (lag time.Duration) {
 	t.Helper()
 	relay.Addr(t)
+
 	// After a slow query, the relay may not sample for a minute.
 	for ctx := fixture.Within(t, 3*fixture.Limit); timing.Sleep(ctx, 100*time.Millisecond) == nil; {
 		if series := lagSeries.FindStringSubmatch(relay.Metrics(t)); series != nil {
@@ -46,6 +47,7 @@ func TestLagCountsFromTheCommit(t *testing.T) {
 	server := harness.Fresh(t, harness.NoSync())
 	broker := harness.FakeKafka(t, localdev.BrokerOptions{})
 	broker.Cluster().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotEnoughReplicas, Count: -1})
+
 	outboxes := map[string]*struct {
 		options       []fixture.Option
 		sql, settings string
@@ -61,6 +63,7 @@ func TestLagCountsFromTheCommit(t *testing.T) {
 		"uuid":       {sql: "ALTER TABLE outbox ALTER id DROP IDENTITY; ALTER TABLE outbox ALTER id TYPE uuid USING NULL, ALTER id SET DEFAULT gen_random_uuid()"},
 		"status":     {sql: "ALTER TABLE outbox ADD status text NOT NULL DEFAULT 'NEW'", settings: "OUTBOX_PENDING=status=NEW OUTBOX_PUBLISHED=status=SENT"},
 	}
+
 	for _, o := range outboxes {
 		o.Fixture = fixture.New(t, append(o.options, fixture.On(server), fixture.Set("KAFKA_BROKERS", broker.Addr()))...)
 		o.DB.Exec(t, "ALTER TABLE outbox ALTER created_at SET DEFAULT now() - interval '1 day';"+o.sql)
@@ -70,12 +73,14 @@ func TestLagCountsFromTheCommit(t *testing.T) {
 		}
 		o.relay = o.Binary(t).Ready(t)
 	}
+
 	standby := outboxes["default"].Binary(t)
 	writer := outboxes["default"].DB.Connect(t)
 	if _, err := writer.Exec(t.Context(), "BEGIN;"+twentyRowsSQL); err != nil {
 		t.Fatal(err)
 	}
 	awaitLag(t, "standby", standby, 0)
+
 	for name, o := range outboxes {
 		awaitLag(t, name, o.relay, 0)
 	}
@@ -84,10 +89,12 @@ func TestLagCountsFromTheCommit(t *testing.T) {
 	if _, err := writer.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, o := range outboxes {
 		o.DB.Exec(t, twentyRowsSQL)
 		o.DB.Exec(t, "VACUUM FREEZE outbox")
 	}
+
 	outboxes["default"].DB.Exec(t, "CHECKPOINT")
 	for name, o := range outboxes {
 		if lag := awaitLag(t, name, o.relay, waited); lag > time.Since(committed)+2*time.Second { // the sink counts whole seconds

@@ -20,6 +20,7 @@ func TestBacklogSearchUnderAnOldSnapshot(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			v, err := o.Describe(t.Context(), conn)
 			if err != nil {
 				t.Fatal(err)
@@ -27,6 +28,7 @@ func TestBacklogSearchUnderAnOldSnapshot(t *testing.T) {
 			if _, err := f.DB.Connect(t).Exec(t.Context(), "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"); err != nil {
 				t.Fatal(err)
 			}
+
 			pages := func(b table.Backlog) int64 {
 				head, err := o.ReadHead(t.Context(), conn, v, b)
 				if err != nil || head.Rows != 20 || len(head.XIDs) != 1 || head.TailID != head.FirstID || head.FirstID != f.DB.Text(t, "SELECT max(id) - 19 FROM outbox") {
@@ -34,6 +36,7 @@ func TestBacklogSearchUnderAnOldSnapshot(t *testing.T) {
 				}
 				return head.Pages
 			}
+
 			var full, tail [2]int64
 			for i := range full {
 				f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', n, 'Created' FROM generate_series(1, 2000) n")

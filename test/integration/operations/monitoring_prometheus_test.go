@@ -56,6 +56,7 @@ func scaledRules(t *testing.T) (f ruleFile) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, group := range f.Groups {
 		for i := range group.Rules {
 			r := &group.Rules[i]
@@ -91,12 +92,14 @@ func startPrometheus(t *testing.T, rules ruleFile) *prometheus {
 	if err != nil {
 		harness.Skip(t, "the alerts and the dashboard with Prometheus", "prometheus is not on PATH: Debian has it in package prometheus")
 	}
+
 	p := &prometheus{dir: t.TempDir(), client: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 50}, Timeout: fixture.Limit}}
 	t.Cleanup(p.client.CloseIdleConnections)
 	text, err := yaml.Marshal(rules)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p.write(t, "rules.yaml", string(text))
 	p.write(t, "prometheus.yaml", configuration)
 	server := fixture.Program(t, program, nil, "--config.file="+filepath.Join(p.dir, "prometheus.yaml"),
@@ -132,6 +135,7 @@ func (p *prometheus) query(expr string) (values []float64, labels []map[string]s
 		return nil, nil, err
 	}
 	defer res.Body.Close()
+
 	var answer struct {
 		Error string
 		Data  struct {
@@ -144,6 +148,7 @@ func (p *prometheus) query(expr string) (values []float64, labels []map[string]s
 	if err := json.NewDecoder(res.Body).Decode(&answer); err != nil || answer.Error != "" { // NaN, too, is an error
 		return nil, nil, fmt.Errorf("%s: %s %v", res.Status, answer.Error, err)
 	}
+
 	for _, series := range answer.Data.Result {
 		value, _ := strconv.ParseFloat(series.Value[1].String(), 64)
 		values = append(values, value)

@@ -65,6 +65,7 @@ func (o *operator) shell(line string) string {
 	if err := os.Symlink(fixture.Build(o.t), filepath.Join(bin, "walrelay")); err != nil {
 		o.t.Fatal(err)
 	}
+
 	var stderr strings.Builder
 	cmd := exec.CommandContext(fixture.Within(o.t, fixture.Limit), "sh", "-c", line)
 	cmd.Env = append(o.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))

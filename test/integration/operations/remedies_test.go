@@ -148,6 +148,7 @@ func TestRemediesWorkAsPrinted(t *testing.T) {
 	if _, err := exec.LookPath("psql"); err != nil {
 		harness.Skip(t, t.Name(), "psql is not on the PATH")
 	}
+
 	t.Parallel()
 	for _, c := range breakages {
 		t.Run(c.name, func(t *testing.T) {
@@ -167,10 +168,12 @@ func (c breakage) install(t *testing.T) *operator {
 	if c.columns != "" {
 		options = append(options, fixture.Bare(), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"))
 	}
+
 	o := &operator{Fixture: fixture.New(t, options...), t: t}
 	if o.major() < c.since {
 		t.Skipf("requires PostgreSQL %d", c.since)
 	}
+
 	o.configure(c.settings)
 	if c.columns != "" {
 		o.DB.Exec(t, "CREATE TABLE outbox ("+c.columns+", aggregate_type text, aggregate_id text, event_type text, payload jsonb)")
@@ -184,6 +187,7 @@ func (c breakage) install(t *testing.T) *operator {
 	if c.columns != "" {
 		o.Walrelay(t, 0, "migrate", "up")
 	}
+
 	o.Grant(t)
 	if !c.unused {
 		relay := o.relay()
@@ -246,6 +250,7 @@ func (c breakage) verify(o *operator) {
 	if !c.discards {
 		o.await("large", "SELECT coalesce(string_agg(aggregate_id, ' '), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
 	}
+
 	relay.Stop(t)
 	if output, code := o.output("doctor"); code != 0 || c.command == "doctor" && strings.Contains(output, c.problem) {
 		t.Errorf("afterwards doctor exits with %d:\n%s", code, output)

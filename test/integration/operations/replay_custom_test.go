@@ -41,6 +41,7 @@ func customTable(t *testing.T, name string) *fixture.Fixture {
 		append(o.opts, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("POLLING_BATCH_ROWS", "70"), fixture.Set("OUTBOX_TABLE", "public.messages"),
 			fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_ID", "owner"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "kind"),
 			fixture.Set("OUTBOX_COLUMN_PAYLOAD", "body"), fixture.Set("ROUTER_TOPIC", "{service}.{kind}"))...)
+
 	f.DB.Exec(t, o.table)
 	f.DB.Exec(t, fmt.Sprintf(`INSERT INTO messages (id, n, owner, kind, body, created_at)
 		SELECT %s, n, 'k' || n %% 10, CASE WHEN n %% 3 = 0 THEN 'paid' ELSE 'placed' END, '{}', now() - (1000 - n) * interval '1 minute' `+
@@ -60,6 +61,7 @@ func sent(t *testing.T, f *fixture.Fixture, records []*kgo.Record, where string)
 	if column == "-" {
 		column = "id"
 	}
+
 	want := strings.Split(f.DB.Text(t, fmt.Sprintf("SELECT coalesce(string_agg(%s::text, '|' ORDER BY n), '') FROM messages WHERE %s", column, where)), "|")
 	// Offsets give the order within a key, because each key is on one partition.
 	slices.SortStableFunc(records, func(a, b *kgo.Record) int { return int(a.Offset - b.Offset) })
@@ -96,6 +98,7 @@ func TestCustomTables(t *testing.T) {
 			if name != "uuid" {
 				event = "e17,e305"
 			}
+
 			for i, c := range []struct {
 				args  []string
 				where string
@@ -114,6 +117,7 @@ func TestCustomTables(t *testing.T) {
 				if _, err := fmt.Sscan(f.DB.Text(t, "SELECT count(*) FROM messages WHERE "+c.where), &n); err != nil || n == 0 {
 					t.Fatal(n, err)
 				}
+
 				var own []*kgo.Record
 				if _, err := f.Consumer(t).Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool {
 					own = own[:0]
@@ -128,6 +132,7 @@ func TestCustomTables(t *testing.T) {
 				}
 				sent(t, f, own, c.where)
 			}
+
 			if log := replay(t, f, 0, "--all", "--dry-run"); !strings.Contains(log, "100  "+f.Service+".paid") || !strings.Contains(log, "200  "+f.Service+".placed") ||
 				!strings.Contains(log, "30  not published") || !strings.Contains(log, "the oldest 16h39m") {
 				t.Errorf("unexpected dry run output:\n%s", log)
@@ -152,6 +157,7 @@ func TestCustomTablesResume(t *testing.T) {
 			if code := b.Code(t); code != 1 {
 				t.Fatalf("exit code %d after SIGINT, want 1", code)
 			}
+
 			line := resumeLine.FindStringSubmatch(b.Log())
 			if line == nil {
 				t.Fatalf("no resume command was printed:\n%s", b.Log())
@@ -177,6 +183,7 @@ func TestInvalidFilters(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
 	rows(t, f, 3, "now()")
+
 	for _, c := range []struct{ args, want string }{
 		{"--event-id 12", `--event-id: invalid input syntax for type uuid: "12"`},
 		{"--from-id x", `--from-id: "x" is not an integer`},

@@ -55,16 +55,19 @@ func TestRejectedBatches(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer client.Close()
+
 			missing := map[string]bool{}
 			for _, id := range strings.Split(f.DB.Text(t, "SELECT string_agg(event_id::text, ',') FROM outbox WHERE id <> "+c.missing), ",") {
 				missing[id] = true
 			}
+
 			for ctx := fixture.Within(t, fixture.Limit); len(missing) > 0 && ctx.Err() == nil; {
 				for _, r := range client.PollFetches(ctx).Records() {
 					id, _ := harness.HeaderOf(r, "event_id")
 					delete(missing, id)
 				}
 			}
+
 			if len(missing) > 0 {
 				t.Errorf("%d valid events are lost", len(missing))
 			}

@@ -57,6 +57,7 @@ func replayed(t *testing.T, f *fixture.Fixture, n int) (again []*kgo.Record) {
 	if err != nil {
 		t.Fatalf("%d replayed events are wanted: %v", n, err)
 	}
+
 	for _, r := range all {
 		if marked(r) {
 			again = append(again, r)
@@ -73,8 +74,10 @@ func exactly(t *testing.T, f *fixture.Fixture, again []*kgo.Record, where string
 		fmt.Sprintf("SELECT coalesce(string_agg(event_id::text, ',' ORDER BY id), '') FROM %s WHERE %s", f.Table.SQL(), where)), ",") {
 		want[id] = i
 	}
+
 	seen := map[string]int{}
 	newest := map[string]int{}
+
 	// Offsets give the order within a key, because each key is on one partition.
 	slices.SortStableFunc(again, func(a, b *kgo.Record) int { return int(a.Offset - b.Offset) })
 	for _, r := range again {
@@ -83,6 +86,7 @@ func exactly(t *testing.T, f *fixture.Fixture, again []*kgo.Record, where string
 		if !known {
 			t.Errorf("event %s was replayed unexpectedly", id)
 		}
+
 		seen[id]++
 		key := r.Topic + " " + strconv.Itoa(int(r.Partition)) + " " + string(r.Key)
 		if before, ok := newest[key]; ok && before > position {
@@ -90,6 +94,7 @@ func exactly(t *testing.T, f *fixture.Fixture, again []*kgo.Record, where string
 		}
 		newest[key] = position
 	}
+
 	for id := range want {
 		if seen[id] != 1 {
 			t.Errorf("event %s was published again %d times, want once", id, seen[id])

@@ -23,6 +23,7 @@ func TestConcurrentWithRelay(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	committed := oracle.Load{Until: 3000, Rows: 10}.Run(t.Context(), t, f.DB, f.Table)
 	f.Settled(t)
+
 	last := f.DB.Text(t, "SELECT max(id) FROM outbox")
 	load := f.StartLoad(t, oracle.Load{Rows: 3})
 	replay(t, f, 0, "--to-id", last)
@@ -32,6 +33,7 @@ func TestConcurrentWithRelay(t *testing.T) {
 	if err != nil || everything <= 3000 {
 		t.Errorf("the second replay has published %s events, want the 3000 and some of the load", m[1])
 	}
+
 	committed = append(committed, load.Stop()...)
 	f.Settled(t)
 	r.Stop(t)
@@ -52,6 +54,7 @@ func TestPendingRowsAreSkipped(t *testing.T) {
 	if log := replay(t, f, 0, "--all"); !strings.Contains(log, "750 events published again") || !strings.Contains(log, "left to the relay: 250 rows") {
 		t.Errorf("unexpected summary:\n%s", log)
 	}
+
 	exactly(t, f, replayed(t, f, 750), "published_at IS NOT NULL")
 	if n := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE published_at IS NULL"); n != "250" {
 		t.Errorf("%s rows are unpublished, want 250", n)
@@ -78,16 +81,19 @@ func TestInterruptedAndResumed(t *testing.T) {
 		if _, err := f.Consumer(t).Until(fixture.Within(t, fixture.Limit), func(seen []*kgo.Record) bool { return len(seen) >= first+500 }); err != nil {
 			t.Fatal(err)
 		}
+
 		b.Interrupt(t)
 		if code := b.Code(t); code != 1 {
 			t.Fatalf("exit code %d after SIGINT, want 1", code)
 		}
+
 		args = resumeArgs(t, b.Log())
 		var err error
 		if first, err = strconv.Atoi(args[slices.Index(args, "--from-id")+1]); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	again := replayed(t, f, all)
 	exactly(t, f, again, "true")
 	if again[0].Topic != topic {
@@ -113,6 +119,7 @@ func TestBrokerOutage(t *testing.T) {
 	if code := b.Code(t); code != 1 {
 		t.Fatalf("exit code %d after SIGINT, want 1", code)
 	}
+
 	k.Start(t)
 	unconfirmed := 0
 	if m := regexp.MustCompile(`up to (\d+) more may be on Kafka`).FindStringSubmatch(b.Log()); m != nil {
@@ -131,6 +138,7 @@ func TestBrokerOutage(t *testing.T) {
 	}); err != nil {
 		t.Fatalf("%d of %d events are on Kafka: %v", len(seen), all, err)
 	}
+
 	twice := len(f.Consumer(t).Records()) - all
 	t.Logf("%d events came twice, %d might have", twice, unconfirmed)
 	if twice > unconfirmed {
@@ -147,6 +155,7 @@ func TestFilters(t *testing.T) {
 			rows(t, f, 300, "now()")
 			f.DB.Exec(t, `UPDATE outbox SET event_type = 'It''s done' WHERE id % 3 = 0; UPDATE outbox SET aggregate_type = 'Payment' WHERE id % 7 = 0;
 				UPDATE outbox SET created_at = now() - interval '20 hours' WHERE id % 4 = 0; UPDATE outbox SET published_at = NULL WHERE id % 5 = 0`)
+
 			ids := f.DB.Text(t, "SELECT string_agg(event_id::text, ',') FROM outbox WHERE id IN (5, 17, 251)")
 			for i, c := range []struct {
 				args  []string
@@ -167,6 +176,7 @@ func TestFilters(t *testing.T) {
 				if err != nil || n == 0 {
 					t.Fatal(n, err)
 				}
+
 				var own []*kgo.Record
 				seen := 0
 				if _, err := f.Consumer(t).Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool {
@@ -182,6 +192,7 @@ func TestFilters(t *testing.T) {
 				}
 				exactly(t, f, own, where)
 			}
+
 			log := replay(t, f, 0, "--all", "--dry-run")
 			if !strings.Contains(log, "240  in all, the oldest 20h0m") || !strings.Contains(log, f.Service+".payment.order-placed") {
 				t.Errorf("unexpected dry run output:\n%s", log)
@@ -199,6 +210,7 @@ func TestRowsThatCannotBePublished(t *testing.T) {
 	rows(t, f, 100, "now()")
 	f.DB.Exec(t, `UPDATE outbox SET topic = 'no topic' WHERE id = 20; UPDATE outbox SET headers = jsonb_build_object('h', repeat('x', 3000)) WHERE id = 30;
 		UPDATE outbox SET payload = to_jsonb(repeat('x', 100000)) WHERE id = 40`)
+
 	log := replay(t, f, 1, "--all")
 	for _, want := range []string{"97 of 100 events published again", "3 events skipped as unpublishable", "row 20, event ", "row 30, event ", "row 40, event "} {
 		if !strings.Contains(log, want) {
@@ -224,6 +236,7 @@ func TestNothingToReplay(t *testing.T) {
 			t.Errorf("%s: unexpected output:\n%s", after, log)
 		}
 	}
+
 	f.Setenv("RELAY_AFTER_PUBLISH", "")
 	f.Setenv("OUTBOX_COLUMN_PUBLISHED_AT", "sent_at")
 	if log := replay(t, f, 1, "--all"); !strings.Contains(log, `no column "sent_at"`) {
@@ -260,6 +273,7 @@ func TestDeadLettersAreSkipped(t *testing.T) {
 	if log := replay(t, f, 0, "--all", "--topic", f.Service+".again"); !strings.Contains(log, "left to the relay: 3 rows") {
 		t.Errorf("skipped rows are not reported:\n%s", log)
 	}
+
 	exactly(t, f, replayed(t, f, 1), "id = 1")
 	f.DB.Exec(t, "DROP TABLE "+f.Table.DeadLetters().SQL()) // as in an older schema
 	replay(t, f, 0, "--all", "--topic", f.Service+".again")

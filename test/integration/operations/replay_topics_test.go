@@ -15,6 +15,7 @@ func TestWarnsAboutCompactedTopics(t *testing.T) {
 	if log := replay(t, f, 0, "--all"); strings.Contains(log, warning) {
 		t.Errorf("warning about a new topic:\n%s", log)
 	}
+
 	for _, args := range [][]string{{"--to-id", "1", "--dry-run"}, {"--to-id", "1"}} {
 		if log := replay(t, f, 0, args...); !strings.Contains(log, warning) {
 			t.Errorf("%v: no warning:\n%s", args, log)

@@ -30,6 +30,7 @@ func TestAsynchronousFailover(t *testing.T) {
 			p := newAsynchronousPair(t)
 			leader := p.Binary(t)
 			awaitStreams(t, leader, 1)
+
 			other := p.Binary(t).Ready(t)
 			stopWriters := p.startWriters(t)
 			p.DB.Exec(t, insertEvent("blocked", "'not a topic'")+insertEvent("blocked", "NULL"))
@@ -42,6 +43,7 @@ func TestAsynchronousFailover(t *testing.T) {
 				next = other
 				suspended = leader
 			}
+
 			suspended.Pause(t)
 			streams := strings.Count(next.Log(), streamingLine)
 			p.fail(t)
@@ -53,6 +55,7 @@ func TestAsynchronousFailover(t *testing.T) {
 			p.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 			p.Walrelay(t, 0, "dead-letter", "retry")
 			p.await(t, "0", waitingSQL)
+
 			stopWriters()
 			p.Settled(t)
 			suspended.Stop(t)
@@ -120,6 +123,7 @@ func (p *pair) startWriters(t *testing.T) (stop func()) {
 			}
 		})
 	}
+
 	stop = func() {
 		cancel()
 		writers.Wait()
@@ -134,11 +138,13 @@ func (p *pair) outrunStandby(t *testing.T, leader *fixture.Binary) {
 	const rows = " FROM outbox WHERE aggregate_id = 'half marked'"
 	first := p.DB.Connect(t)
 	second := p.DB.Connect(t)
+
 	run := func(conn *pgx.Conn, sql string) {
 		if _, err := conn.Exec(t.Context(), sql); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	leader.Pause(t)
 	run(first, insertEvent("half marked", "NULL"))
 	run(second, insertEvent("half marked", "NULL"))
@@ -165,6 +171,7 @@ func (p *pair) verifySurvivors(t *testing.T) {
 	for _, row := range rows {
 		survived[row.EventID] = true
 	}
+
 	all := oracle.FromRecords(p.ReadAll(t))
 	records := slices.DeleteFunc(slices.Clone(all), func(r oracle.Consumed) bool { return !survived[r.EventID] })
 	result := oracle.Verify(t, rows, records)

@@ -56,6 +56,7 @@ func TestPollingNeedsNoWALPosition(t *testing.T) {
 					t.Errorf("the relay asked for a WAL position:\n%s", b.Log())
 				}
 			}
+
 			succeeds(t, f, "slot list")
 			if all := f.Doctor(t); slices.ContainsFunc(all, func(c fixture.Finding) bool { return strings.Contains(c.Text, "function disabled") }) {
 				t.Errorf("doctor asked for a WAL position: %+v", all)
@@ -70,11 +71,13 @@ func TestLogicalReplicationIsDisabled(t *testing.T) {
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "auto"), fixture.Set("POLLING_INTERVAL", "50ms"))
 	b := f.Binary(t).Ready(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM walrelay_state WHERE shard = "+staterow.Phase+" AND phase = 'streaming'")
+
 	w := f.Writer(t)
 	poison := fixture.Order("poison")
 	poison.Topic = "not a topic"
 	fixture.Commit(t, w, poison, fixture.Order("1"))
 	f.Settled(t)
+
 	b.Pause(t) // the changes appear at once, as after a restart of the server
 	f.DB.Exec(t, "SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'walrelay'")
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")

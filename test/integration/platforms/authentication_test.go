@@ -30,6 +30,7 @@ func TestLeastPrivilege(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			f.DB.Exec(t, sql)
 			t.Cleanup(func() { f.DB.DropRole(t, role) })
 			f.Setenv("DATABASE_URL", strings.Replace(f.DB.URL(), "postgres@", strings.ReplaceAll(role, " ", "%20")+"@", 1))
@@ -40,6 +41,7 @@ func TestLeastPrivilege(t *testing.T) {
 			if v := f.Verify(t, committed); v.Duplicates > 0 || r.Reconnects(t) > 0 {
 				t.Errorf("%s: %d events were published twice, %d reconnects", after, v.Duplicates, r.Reconnects(t))
 			}
+
 			want := map[string]string{"mark": "0", "delete": "0", "keep": "50"}[after]
 			if got := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE published_at IS NULL"); got != want {
 				t.Errorf("%s: %s rows are not marked, want %s", after, got, want)
@@ -78,6 +80,7 @@ func secured(t *testing.T) (*harness.Server, *harness.Authority) {
 	if err := os.WriteFile(filepath.Join(dir, "hba.conf"), []byte(hba), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	control.Configure(map[string]string{"ssl": "on", "ssl_cert_file": filepath.Join(dir, "server.crt"), "ssl_key_file": filepath.Join(dir, "server.key"),
 		"ssl_ca_file": filepath.Join(dir, "ca.crt"), "hba_file": filepath.Join(dir, "hba.conf")})
 	if err := control.Restart(t.Context(), localdev.Fast); err != nil {
@@ -96,11 +99,13 @@ func certificate(t *testing.T, dir string) *harness.Authority {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, from := range map[string]string{"server.crt": issued.CertFile, "server.key": issued.KeyFile, "ca.crt": authority.File} {
 		content, err := os.ReadFile(from)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, content, 0o600); err != nil {
 			t.Fatal(err)
@@ -136,12 +141,14 @@ func TestPasswordIsRenewed(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			renew("first")
 			r := f.Relay(t).Ready(t)
 			f.DB.Exec(t, "ALTER ROLE renewed PASSWORD 'second'")
 			f.DB.Exec(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'renewed'")
 			r.Await(t, "rejected authentication")
 			fixture.Await(t, "more sessions have failed than count as no progress", func() bool { return r.Reconnects(t) >= 5 })
+
 			renew("second")
 			f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}')")
 			f.Events(t, 1)

@@ -21,6 +21,7 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client := authority.Issue(t, "bycert", time.Now().Add(time.Hour))
 	dir := t.TempDir()
 	write := func(name, format string, args ...any) string {
@@ -30,6 +31,7 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 		}
 		return path
 	}
+
 	host, port := base.Hostname(), base.Port()
 	verify := "sslmode=verify-full&sslrootcert=" + authority.File
 	passfile := write("passfile", "%s:%s:*:relay:pass w\\:rd\n", host, port)
@@ -69,11 +71,13 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 				CREATE ROLE micro LOGIN REPLICATION PASSWORD '5 µm²';
 				CREATE ROLE bycert LOGIN REPLICATION;
 				EXCEPTION WHEN duplicate_object THEN END $$`)
+
 			f.DB.Exec(t, "GRANT SELECT, UPDATE ON outbox TO relay, micro, bycert")
 			f.Setenv("DATABASE_URL", "")
 			for name, value := range c.env {
 				f.Setenv(name, strings.ReplaceAll(value, "{db}", f.DB.Name))
 			}
+
 			r := f.Binary(t).Ready(t)
 			f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', '42', 'OrderCreated')`)
 			record := f.Events(t, 1)[0]
@@ -82,6 +86,7 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 					t.Errorf("created_at is %s", h.Value)
 				}
 			}
+
 			const mine = "FROM pg_stat_activity JOIN pg_stat_ssl USING (pid) WHERE application_name = 'walrelay' AND datname = "
 			// Replication, published_at updates and monitoring use one connection each. Wait for any
 			// short-lived connections to close.
@@ -96,6 +101,7 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 			}
 		})
 	}
+
 	for name, c := range map[string]struct{ parameters, want string }{
 		"wrong authority":    {"sslmode=verify-full&sslrootcert=" + harness.NewAuthority(t, "a stranger").File, "unknown authority"},
 		"verified by itself": {"sslmode=verify-ca&sslrootcert=" + harness.NewAuthority(t, "a stranger").File, "unknown authority"},
@@ -110,6 +116,7 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 			if code := r.Code(t); code != 1 {
 				t.Errorf("exit code %d, want 1", code)
 			}
+
 			lines := strings.Split(strings.TrimSpace(r.Log()), "\n")
 			message := lines[len(lines)-1]
 			t.Log(message)

@@ -21,20 +21,24 @@ func TestDistantServerStreamsDuringABatch(t *testing.T) {
 	f := distantFixture(t)
 	r := f.Relay(t).Ready(t)
 	r.Await(t, "msg=streaming")
+
 	// Marking the first row waits for stage 1, so that the next batch is full at any speed. All later
 	// batches wait for stage 2.
 	f.DB.Exec(t, `CREATE SEQUENCE stage MINVALUE 0 START 0;
 		CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
 		  WHILE (SELECT last_value FROM stage) < (SELECT least(count(*), 2) FROM changed) LOOP PERFORM pg_sleep(0.05); END LOOP; RETURN NULL; END$$;
 		CREATE TRIGGER hold AFTER UPDATE ON outbox REFERENCING NEW TABLE AS changed EXECUTE FUNCTION hold()`)
+
 	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', n %% 100, 'created' FROM generate_series(1, %d) n"
 	f.DB.Exec(t, fmt.Sprintf(insert, 1))
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
 		"1", "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'")
+
 	f.DB.Exec(t, fmt.Sprintf(insert, rows-1))
 	fixture.Await(t, "a full batch is acknowledged", func() bool { return r.Status().Unsettled > 10_000 })
 	f.DB.Exec(t, "SELECT setval('stage', 1)")
 	fixture.Await(t, "all rows are acknowledged", func() bool { return r.Status().Unsettled >= rows-1 })
+
 	f.DB.Exec(t, "SELECT setval('stage', 2)")
 	f.Settled(t)
 	r.Stop(t)
@@ -54,6 +58,7 @@ func TestDistantServerStoresNoProgressDuringADeadLetter(t *testing.T) {
 		  PERFORM pg_sleep(2); -- the progress is due every second
 		  INSERT INTO observed SELECT updated_at > NEW.letter_held_at FROM walrelay_state WHERE shard = `+staterow.Progress+`; RETURN NULL; END$$;
 		CREATE TRIGGER observe AFTER INSERT ON outbox_dead_letter FOR EACH ROW EXECUTE FUNCTION observe()`)
+
 	r := f.Relay(t).Ready(t)
 	r.Await(t, "msg=streaming")
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic)
@@ -73,6 +78,7 @@ func distantFixture(t *testing.T) *fixture.Fixture {
 		t.Fatal(err)
 	}
 	t.Cleanup(proxy.Close)
+
 	u, err := url.Parse(f.DB.URL())
 	if err != nil {
 		t.Fatal(err)

@@ -25,11 +25,13 @@ func TestInvalidTextEncoding(t *testing.T) {
 					f.DB.Exec(t, "SET client_encoding = '"+c.encoding+"'; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '"+
 						key+"', 'placed', '"+payload+"')")
 				}
+
 				r := f.Relay(t).Ready(t)
 				write("0", "caf\xe9\x81")
 				write("1", "plain")
 				write("0", "after")
 				f.Settled(t)
+
 				var got []string
 				for _, record := range f.Events(t, len(strings.Fields(c.published))) {
 					value := fmt.Sprintf("%+q", record.Value)
@@ -38,6 +40,7 @@ func TestInvalidTextEncoding(t *testing.T) {
 				if text := strings.Join(got, " "); text != c.published {
 					t.Errorf("%s is on Kafka, want %s", text, c.published)
 				}
+
 				deadLettered := f.DB.Text(t, "SELECT coalesce(string_agg(aggregate_id, ' '), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
 				if deadLettered != c.deadLettered {
 					t.Errorf("dead-lettered keys are %q, want %q", deadLettered, c.deadLettered)

@@ -17,6 +17,7 @@ func TestFailoverToAnOlderSlot(t *testing.T) {
 	first := p.Binary(t).Ready(t)
 	all := oracle.Load{Until: 500}.Run(t.Context(), t, p.DB, p.Table)
 	p.awaitSlot(t)
+
 	all = append(all, oracle.Load{Until: 500}.Run(t.Context(), t, p.DB, p.Table)...)
 	p.Events(t, 800)
 	first.Kill(t)
@@ -43,6 +44,7 @@ func TestExactlyOnceIsRefused(t *testing.T) {
 	if code := b.Code(t); code != 1 {
 		t.Errorf("exit code %d", code)
 	}
+
 	for _, text := range []string{"RELAY_DELIVERY=exactly-once", "run walrelay migrate up"} {
 		if !strings.Contains(b.Log(), text) {
 			t.Errorf("the log does not contain %q", text)

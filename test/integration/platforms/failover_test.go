@@ -29,12 +29,14 @@ func TestFailover(t *testing.T) {
 			r := p.Relay(t).Ready(t)
 			all := oracle.Load{Until: 500}.Run(t.Context(), t, p.DB, p.Table)
 			p.awaitSlot(t)
+
 			// Fail right after the last commit, so that some rows are unpublished, some are
 			// unconfirmed, and the standby's slot lags.
 			all = append(all, oracle.Load{Until: 500}.Run(t.Context(), t, p.DB, p.Table)...)
 			p.fail(t)
 			all = append(all, oracle.Load{Until: 500}.Run(t.Context(), t, p.DB, p.Table)...)
 			p.Settled(t)
+
 			v := p.Verify(t, all)
 			t.Logf("%d events, %d of them twice", len(all), v.Duplicates)
 			last := p.Consumer(t).Records()[len(p.Consumer(t).Records())-1]
@@ -63,6 +65,7 @@ func TestFailoverWithoutSlot(t *testing.T) {
 	if got := p.DB.Text(t, "SELECT count(*) FROM outbox"); got != fmt.Sprint(len(all)) {
 		t.Errorf("%s rows are in the table, %d were written", got, len(all))
 	}
+
 	r = p.Relay(t).Ready(t)
 	all = append(all, oracle.Load{Until: 100}.Run(t.Context(), t, p.DB, p.Table)...)
 	p.Settled(t)
@@ -82,12 +85,14 @@ func newPair(t *testing.T, major int, primarySettings, standbySettings map[strin
 	t.Helper()
 	p := &pair{primary: harness.Fresh(t, harness.Major(major)), standby: harness.Fresh(t, harness.Major(major))}
 	ctx := fixture.Within(t, fixture.Limit)
+
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	primary := p.primary.Control()
 	standby := p.standby.Control()
 	postgres := &harness.Database{Server: p.primary, Name: "postgres"}
@@ -99,15 +104,18 @@ func newPair(t *testing.T, major int, primarySettings, standbySettings map[strin
 	must(exec.Command("cp", "-a", filepath.Join(primary.Dir(), "data"), data).Run())
 	must(os.WriteFile(filepath.Join(data, "standby.signal"), nil, 0o644))
 	primary.Configure(primarySettings)
+
 	standby.Configure(map[string]string{
 		"primary_conninfo":     fmt.Sprintf("host=127.0.0.1 port=%d user=postgres dbname=postgres application_name=standby", primary.Port()),
 		"primary_slot_name":    "standby",
 		"hot_standby_feedback": "on",
 	})
+
 	standby.Configure(standbySettings)
 	must(primary.Start(ctx))
 	must(standby.Start(ctx))
 	postgres.Eventually(ctx, t, "1", "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'standby' AND state = 'streaming'")
+
 	// Replicate synchronously, so that the failover loses no commit.
 	postgres.Exec(t, "ALTER SYSTEM SET synchronous_standby_names = 'standby'")
 	postgres.Exec(t, "SELECT pg_reload_conf()")
@@ -129,6 +137,7 @@ func (p *pair) awaitSlot(t *testing.T) {
 			"SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+p.Slot+"' AND synced AND NOT temporary AND invalidation_reason IS NULL") == "1" {
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 			t.Fatalf("the slot was not synchronized to the standby: %v", ctx.Err())
@@ -148,6 +157,7 @@ func (p *pair) fail(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	p.DB = &harness.Database{Server: p.standby, Name: p.DB.Name}
 	if got := p.DB.Text(t, "SELECT pg_promote()"); got != "t" {
 		t.Fatalf("pg_promote: %s", got)

@@ -17,6 +17,7 @@ func TestPublicationOfAllTables(t *testing.T) {
 		f := fixture.New(t, fixture.On(s))
 		name := pgx.Identifier{f.DB.Name}.Sanitize()
 		f.DB.Exec(t, "DROP PUBLICATION "+name+"; CREATE PUBLICATION "+name+" FOR ALL TABLES WITH (publish_via_partition_root = true)")
+
 		f.DB.Exec(t, `CREATE TYPE mood AS ENUM ('calm', 'not');
 			CREATE TYPE pair AS (a int, b text);
 			CREATE DOMAIN short AS text CHECK (length(value) < 10);
@@ -30,9 +31,11 @@ func TestPublicationOfAllTables(t *testing.T) {
 			CREATE TABLE parted2 PARTITION OF parted FOR VALUES FROM (10) TO (20);
 			ALTER TABLE parted REPLICA IDENTITY FULL; ALTER TABLE parted1 REPLICA IDENTITY FULL; ALTER TABLE parted2 REPLICA IDENTITY FULL;
 			ALTER TABLE outbox REPLICA IDENTITY FULL`)
+
 		r := f.Relay(t).Ready(t)
 		w := f.Writer(t)
 		write(t, w, 5)
+
 		// 20 MB is five times the limit for an outbox row.
 		f.DB.Exec(t, `INSERT INTO wide VALUES (1, repeat('x', 20000000), 'calm', '(1,"a,b")', 'abc', '{1,2}', '[1,5)', '<a/>', 0.1);
 			UPDATE wide SET id = 2;
@@ -44,6 +47,7 @@ func TestPublicationOfAllTables(t *testing.T) {
 			TRUNCATE wide, parted;
 			ALTER TABLE wide DROP COLUMN big, ADD COLUMN more int DEFAULT 7;
 			INSERT INTO wide (id) VALUES (1)`)
+
 		write(t, w, 5)
 		f.Settled(t)
 		records := f.Events(t, 10)

@@ -20,6 +20,7 @@ func TestDoctorFindsTheSlotOnAFormerPrimary(t *testing.T) {
 	if got := finding(t, p.Fixture, "other hosts"); got.Status != "ok" {
 		t.Errorf("before the failover: %+v", got)
 	}
+
 	p.DB.Exec(t, strings.Repeat("SELECT pg_logical_emit_message(false, 'other', ''), pg_switch_wal();", 5))
 	p.fail(t)
 	if got := finding(t, p.Fixture, "other hosts"); got.Status != "skip" {
@@ -38,13 +39,16 @@ func TestDoctorFindsTheSlotOnAFormerPrimary(t *testing.T) {
 			t.Error(err)
 		}
 	}()
+
 	there := &harness.Database{Server: p.primary, Name: "postgres"}
 	there.Eventually(fixture.Within(t, fixture.Limit), t, "t",
 		"SELECT pg_last_wal_replay_lsn() - confirmed_flush_lsn >= 64 * 2 ^ 20 FROM pg_replication_slots WHERE slot_type = 'logical'")
+
 	got := finding(t, p.Fixture, "other hosts")
 	if got.Status != "warn" || !strings.HasPrefix(got.Text, fmt.Sprint("127.0.0.1:", former.Port())) {
 		t.Fatalf("after its return as a standby: %+v", got)
 	}
+
 	_, statement, _ := strings.Cut(got.Fix[0].Text, "run there: ")
 	there.Exec(t, statement)
 	if got := finding(t, p.Fixture, "other hosts"); got.Status != "ok" {

@@ -23,12 +23,14 @@ func TestBlackholedConnections(t *testing.T) {
 			f := fixture.New(t)
 			network := &network{}
 			t.Cleanup(network.close) // unblocks pgx's background close
+
 			r := f.Relay(t, func(o *relay.Options) { o.Dial = network.dial })
 			r.Ready(t)
 			w := f.Writer(t)
 			write(t, w, 1)
 			f.Events(t, 1)
 			f.Settled(t)
+
 			network.freeze(which)
 			write(t, w, 1)
 			f.Events(t, 2)
@@ -93,6 +95,7 @@ func (c *conn) Read(b []byte) (int, error) {
 			return n, err
 		}
 	}
+
 	for !c.closed.Load() {
 		if d := c.deadline.Load(); d != nil && !d.IsZero() && time.Now().After(*d) {
 			return 0, os.ErrDeadlineExceeded

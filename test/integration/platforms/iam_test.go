@@ -30,12 +30,14 @@ func TestIAMAuthentication(t *testing.T) {
 	} {
 		f.Setenv(name, value)
 	}
+
 	succeeds(t, f, "migrate up")
 	b := f.Binary(t).Ready(t)
 	fixture.Commit(t, f.Writer(t), fixture.Order("1"))
 	f.Events(t, 1)
 	f.Settled(t)
 	b.Stop(t)
+
 	for _, command := range []string{
 		"inspect", "slot list", "dead-letter list", "pause --status", "audit", "replay --since 1h --dry-run", "compare --modes wal --for 1s",
 	} {
@@ -55,14 +57,17 @@ func iamProxy(t *testing.T, db *harness.Database) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	target, err := url.Parse(db.URL())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var running sync.WaitGroup
 	t.Cleanup(func() { listener.Close(); running.Wait() })
 	serve := func(conn net.Conn) {
@@ -71,12 +76,14 @@ func iamProxy(t *testing.T, db *harness.Database) string {
 		if client == nil {
 			return
 		}
+
 		token, err := url.Parse("//" + password)
 		if err != nil || token.Host != listener.Addr().String() || token.Query().Get("DBUser") != "postgres" ||
 			!strings.HasPrefix(token.Query().Get("X-Amz-Credential"), "AKIDTEST/") || len(token.Query().Get("X-Amz-Signature")) != 64 {
 			t.Errorf("the password %q is not a token for this server and user", password)
 			return
 		}
+
 		server, err := net.Dial("tcp", target.Host)
 		if err != nil {
 			t.Error(err)
@@ -88,6 +95,7 @@ func iamProxy(t *testing.T, db *harness.Database) string {
 		})
 		_, _ = io.Copy(client, server)
 	}
+
 	running.Go(func() {
 		for {
 			conn, err := listener.Accept()
@@ -112,6 +120,7 @@ func readPassword(conn net.Conn, certificate tls.Certificate) (client net.Conn, 
 	if _, ok := message.(*pgproto3.StartupMessage); !ok {
 		return nil, nil, ""
 	}
+
 	startup, _ = message.Encode(nil)
 	backend.Send(&pgproto3.AuthenticationCleartextPassword{})
 	_ = backend.Flush()

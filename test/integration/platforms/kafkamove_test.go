@@ -19,6 +19,7 @@ func TestMoveToAnotherKafkaCluster(t *testing.T) {
 			insert := func(n int) {
 				f.DB.Exec(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '%d')", n))
 			}
+
 			r := f.Relay(t).Ready(t)
 			insert(1)
 			insert(2)

@@ -23,6 +23,7 @@ func TestLockedTable(t *testing.T) {
 		write(t, w, 10)
 		f.Events(t, 10)
 		f.Settled(t)
+
 		holder := f.DB.Connect(t)
 		lock(t, holder, f, "ACCESS EXCLUSIVE")
 		time.Sleep(8 * time.Second) // the check starts within 5 s and times out after 2 s
@@ -35,6 +36,7 @@ func TestLockedTable(t *testing.T) {
 		if _, err := holder.Exec(t.Context(), "ROLLBACK"); err != nil {
 			t.Fatal(err)
 		}
+
 		write(t, w, 10)
 		f.Events(t, 20)
 		f.Settled(t)
@@ -86,6 +88,7 @@ func backlogWithoutMarks(t *testing.T, graceful bool) {
 	if graceful {
 		most = 0
 	}
+
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_SHUTDOWN_TIMEOUT", "4s"))
 	f.Relay(t).Ready(t).Stop(t) // creates the slot
 	f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
@@ -94,6 +97,7 @@ func backlogWithoutMarks(t *testing.T, graceful bool) {
 	if _, err := application.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
 		t.Fatal(err)
 	}
+
 	b := f.Binary(t)
 	f.Events(t, rows)
 	if graceful {
@@ -107,6 +111,7 @@ func backlogWithoutMarks(t *testing.T, graceful bool) {
 	if _, err := application.Exec(t.Context(), "ROLLBACK"); err != nil {
 		t.Fatal(err)
 	}
+
 	r := f.Relay(t).Ready(t)
 	f.Settled(t)
 	r.Stop(t)

@@ -39,14 +39,17 @@ func TestTransactionsBeyond32Bits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	reset := filepath.Join(filepath.Dir(postgres), "pg_resetwal") // not included in downloaded binaries
 	if _, err := os.Stat(reset); err != nil {
 		harness.Skip(t, "transactions beyond 32 bits", err.Error())
 	}
+
 	ctx := fixture.Within(t, fixture.Limit)
 	if err := control.Stop(ctx, localdev.Fast); err != nil {
 		t.Fatal(err)
 	}
+
 	data := filepath.Join(control.Dir(), "data")
 	cmd := exec.Command(reset, "-e", "7", data)
 	if os.Getuid() == 0 { // pg_resetwal refuses root
@@ -58,12 +61,15 @@ func TestTransactionsBeyond32Bits(t *testing.T) {
 	if err := control.Start(ctx); err != nil {
 		t.Fatal(err)
 	}
+
 	f := fixture.New(t, fixture.On(server))
 	if got := f.DB.Text(t, "SELECT pg_current_xact_id()::text::bigint > 7 * 4294967296"); got != "t" {
 		t.Fatal("the transactions are not beyond 32 bits")
 	}
+
 	r := f.Relay(t).Ready(t)
 	committed := oracle.Load{Rows: 3, Until: 300}.Run(ctx, t, f.DB, f.Table)
+
 	// The relay uses the transaction id to distinguish a deleted row from one not yet visible.
 	f.DB.Exec(t, "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) "+
 		"VALUES ('Order', '1', 'created', '{}'); DELETE FROM outbox WHERE aggregate_id = '1'; COMMIT")

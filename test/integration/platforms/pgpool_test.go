@@ -22,6 +22,7 @@ func TestPgpool(t *testing.T) {
 	direct := f.Binary(t).Ready(t)
 	walsenderSQL := "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '" + f.Slot + "' AND active"
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", walsenderSQL)
+
 	through(f, harness.Pgpool(t, server(t, f)))
 	doctorReports := func(status string) {
 		t.Helper()
@@ -36,11 +37,13 @@ func TestPgpool(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	conn, err := postgres.Connect(t.Context(), db, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
+
 	pid, _ := strconv.Atoi(f.DB.Text(t, "SELECT active_pid FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'"))
 	for _, err := range []error{
 		slot.Terminate(t.Context(), conn, f.Slot, int32(pid)),
@@ -50,6 +53,7 @@ func TestPgpool(t *testing.T) {
 			t.Errorf("ending the walsender: %v", err)
 		}
 	}
+
 	direct.Stop(t)
 	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "Pgpool-II") {
 		t.Errorf("with RELAY_MODE=wal, the relay exited with %v", err)
@@ -59,6 +63,7 @@ func TestPgpool(t *testing.T) {
 	doctorReports("warn")
 	r := f.Relay(t)
 	r.Await(t, "Pgpool-II")
+
 	committed := oracle.Load{Rows: 1, Until: 10}.Run(t.Context(), t, f.DB, f.Table)
 	f.Settled(t)
 	r.Stop(t)

@@ -24,6 +24,7 @@ func TestRelayFollowsTheName(t *testing.T) {
 	green := harness.Fresh(t, harness.NoSync())
 	name := harness.NewProxy(t)
 	name.To(addressOf(blue))
+
 	var all []*fixture.Fixture
 	for _, settings := range [][]string{
 		{"RELAY_MODE=wal"},
@@ -38,12 +39,14 @@ func TestRelayFollowsTheName(t *testing.T) {
 		if len(settings) == 1 {
 			settings = append(settings, "OUTBOX_TABLE=t_1.outbox")
 		}
+
 		for _, s := range []*harness.Server{blue, green} {
 			(&harness.Database{Server: s, Name: f.DB.Name}).Exec(t, "CREATE SCHEMA t_1")
 			if code := fixture.Command(t, environ(addressOf(s)), "migrate", "up").Code(t); code != 0 {
 				t.Fatalf("migrate up: exit code %d", code)
 			}
 		}
+
 		for range 2 { // a leader and a standby
 			fixture.Command(t, environ(name.Addr()), "run").Ready(t)
 		}
@@ -77,6 +80,7 @@ func TestReadOnlyDatabaseIsNotOverridden(t *testing.T) {
 	url := strings.Replace(harness.SecureURL(f.DB.URL(), f.Role()), "sslmode=require", "sslmode=prefer", 1)
 	f.Setenv("DATABASE_URL", url)
 	expectFinding(t, f, "primary", "fail", "default_transaction_read_only")
+
 	for parameter, connects := range map[string]bool{
 		"&target_session_attrs=read-write":                                   false,
 		"&target_session_attrs=read-only":                                    true,
@@ -86,6 +90,7 @@ func TestReadOnlyDatabaseIsNotOverridden(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		conn, err := postgres.Connect(t.Context(), cfg, 0)
 		if err == nil {
 			postgres.Close(conn.PgConn())
@@ -122,6 +127,7 @@ func TestRenewedCertificatesAreRead(t *testing.T) {
 			}
 		}
 	}
+
 	install(authority)
 	var relays []*fixture.Relay
 	for _, mode := range []string{"verify-full", "verify-ca"} {
@@ -129,13 +135,16 @@ func TestRenewedCertificatesAreRead(t *testing.T) {
 			addressOf(server), f.DB.Name, mode, dir))
 		relays = append(relays, f.Relay(t).Ready(t))
 	}
+
 	authority = certificate(t, server.Control().Dir())
 	if err := server.Control().Restart(t.Context(), localdev.Fast); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, r := range relays {
 		r.Await(t, "cannot be trusted")
 	}
+
 	install(authority)
 	f.DB.Exec(t, fmt.Sprintf(insertOrder, "outbox"))
 	f.Events(t, 1)

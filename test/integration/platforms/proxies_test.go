@@ -32,6 +32,7 @@ func TestProxyRewritesPIDs(t *testing.T) {
 	through(f, proxy.Addr())
 	r := f.Relay(t).Ready(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"' AND active")
+
 	committed := oracle.Load{Rows: 10, Until: 1000}.Run(t.Context(), t, f.DB, f.Table)
 	f.Settled(t)
 	r.Stop(t)
@@ -56,6 +57,7 @@ func TestProxyRejectsReplication(t *testing.T) {
 			if mode == "wal" {
 				proxy.EmulatePooler(harness.Neon)
 			}
+
 			committed := oracle.Load{Rows: 1, Until: 10}.Run(t.Context(), t, f.DB, f.Table)
 			f.Settled(t)
 			r.Stop(t)
@@ -74,6 +76,7 @@ func TestPgBouncer(t *testing.T) {
 	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "transaction mode") || !strings.Contains(err.Error(), "session mode") {
 		t.Errorf("in transaction mode the relay exited with %v", err)
 	}
+
 	another, err := pgconn.Connect(t.Context(), "postgres://postgres@"+pooler+"/"+f.DB.Name+"?sslmode=disable")
 	if err != nil {
 		t.Fatal(err)

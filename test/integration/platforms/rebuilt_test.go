@@ -16,6 +16,7 @@ func TestTablesLoadedFromRailsSchema(t *testing.T) {
 		ALTER TABLE outbox_dead_letter ALTER letter DROP IDENTITY,
 			ALTER letter_held_at TYPE timestamp, ALTER letter_tried_at TYPE timestamp, ALTER letter_copied_at TYPE timestamp`)
 	expectFinding(t, f, "dead letters", "fail", "letter is not an identity column")
+
 	f.Setenv("RELAY_MODE", "polling")
 	r := f.Relay(t)
 	r.Await(t, "one of the relay's own tables is damaged")
@@ -24,6 +25,7 @@ func TestTablesLoadedFromRailsSchema(t *testing.T) {
 	f.Setenv("RELAY_MODE", "wal")
 	expectOutput(t, f, "migrate up", "repairs the table")
 	expectFinding(t, f, "dead letters", "ok", "is writable")
+
 	r = f.Relay(t).Ready(t)
 	poison := fixture.Order("1")
 	poison.Topic = "not a topic"

@@ -23,6 +23,7 @@ func TestTriggerRefusesTheMark(t *testing.T) {
 			f.DB.Exec(t, `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN IF OLD.aggregate_id = ''2'' THEN RAISE ''not this one''; END IF;
 				IF TG_OP = ''DELETE'' THEN RETURN OLD; END IF; RETURN NEW; END';
 				CREATE TRIGGER refuse BEFORE UPDATE OR DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION refuse()`)
+
 			r := f.Relay(t)
 			r.Await(t, "streaming") // wait until the startup check, which would detect the trigger, is over
 			f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n::text, 'created', '{}' FROM generate_series(1, 3) n`)
@@ -34,6 +35,7 @@ func TestTriggerRefusesTheMark(t *testing.T) {
 			if n := len(f.Events(t, 3)); n != 3 {
 				t.Errorf("%d records of 3 events", n)
 			}
+
 			f.DB.Exec(t, "DROP TRIGGER refuse ON outbox")
 			again := f.Relay(t).Ready(t)
 			f.Settled(t)
@@ -81,10 +83,12 @@ func TestSIGTERMWhileWaiting(t *testing.T) {
 			if hold.alone {
 				server = harness.Fresh(t, harness.NoSync())
 			}
+
 			f := fixture.New(t, fixture.On(server))
 			hold.until(t, f)
 			b := f.Binary(t)
 			awaitLog(t, b, hold.logged)
+
 			began := time.Now()
 			b.Stop(t)
 			if took := time.Since(began); took > 5*time.Second {

@@ -28,6 +28,7 @@ func TestTriggersWriteToATableWithAPolicy(t *testing.T) {
 			f.DB.Exec(t, changeLog+";"+pendingOrder)
 			r := f.Relay(t).Ready(t)
 			f.Events(t, 1)
+
 			f.DB.Exec(t, pendingOrder+"; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic) VALUES ('Order', '2', 'Created', 'not a topic')")
 			fixture.Await(t, "every event is settled", func() bool { return open(t, f) == "0" })
 			r.Stop(t)
@@ -46,6 +47,7 @@ func TestDoctorFindsAPolicyThatRejectsATrigger(t *testing.T) {
 	f := fixture.New(t)
 	f.UseRelayRole(t)
 	f.DB.Exec(t, changeLog+";"+pendingOrder)
+
 	expect := func(status, text string) {
 		t.Helper()
 		findings := f.Doctor(t)
@@ -69,6 +71,7 @@ func TestRowSecurityIsEnabledUnderARunningRelay(t *testing.T) {
 			r := f.Relay(t).Ready(t)
 			f.DB.Exec(t, pendingOrder)
 			fixture.Await(t, "the event is settled", func() bool { return open(t, f) == "0" })
+
 			f.DB.Exec(t, "ALTER TABLE outbox ENABLE ROW LEVEL SECURITY;"+pendingOrder)
 			if err := r.Wait(t); err == nil || !strings.Contains(err.Error(), "level security") {
 				t.Errorf("the relay exited with %v", err)
@@ -82,11 +85,13 @@ func TestCommandsReportHiddenRows(t *testing.T) {
 	f := fixture.New(t, fixture.Set("HTTP_ADDR", "off"))
 	role := f.UseRelayRole(t)
 	f.DB.Exec(t, pendingOrder+"; ALTER TABLE outbox ENABLE ROW LEVEL SECURITY")
+
 	run := func(command string) string {
 		b := fixture.Command(t, f.Environ(), strings.Fields(command)...)
 		b.Code(t)
 		return strings.Join(strings.Fields(b.Log()), " ")
 	}
+
 	const hides = "row level security hides rows of table public.outbox"
 	for command, wrong := range map[string]string{
 		"status --json": `"pending": 0`, "inspect outbox": "is empty", "audit --since 1h": "0 events", "replay --all --dry-run": "0 events",
@@ -95,6 +100,7 @@ func TestCommandsReportHiddenRows(t *testing.T) {
 			t.Errorf("%s prints: %s", command, out)
 		}
 	}
+
 	f.DB.Exec(t, "CREATE POLICY relay ON outbox TO "+role+" USING (true)")
 	for command, want := range map[string]string{"status --json": `"pending": 1`, "inspect outbox": "TREATED AS"} {
 		if out := run(command); strings.Contains(out, hides) || !strings.Contains(out, want) {

@@ -106,10 +106,12 @@ func exercise(t *testing.T, f *fixture.Fixture, id string) {
 		f.DB.Exec(t, fmt.Sprintf("INSERT INTO public.outbox (event_id, aggregate_type, aggregate_id, event_type, payload, topic) "+
 			"VALUES ('"+id+"', 'Order', '%s', 'created', '{}', %s)", n, key, topic))
 	}
+
 	letters := func(want string) {
 		t.Helper()
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, want, "SELECT count(*) FROM public.outbox_dead_letter WHERE letter_done_at IS NULL")
 	}
+
 	published := func(keys ...string) {
 		t.Helper()
 		_, err := f.Consumer(t).Until(fixture.Within(t, fixture.Limit), func(records []*kgo.Record) bool {
@@ -121,6 +123,7 @@ func exercise(t *testing.T, f *fixture.Fixture, id string) {
 			t.Fatalf("wait for the keys %v: %v", keys, err)
 		}
 	}
+
 	run := func(command string) {
 		t.Helper()
 		if slices.Contains(f.Environ(), "OUTBOX_TABLES=public.outbox") {
@@ -128,19 +131,23 @@ func exercise(t *testing.T, f *fixture.Fixture, id string) {
 		}
 		succeeds(t, f, command)
 	}
+
 	insert(1, "a", "NULL")
 	relay := f.Binary(t).Ready(t)
 	if slices.Contains(f.Environ(), "RELAY_MODE=wal") { // it polls until it can create the slot
 		fixture.Await(t, "the relay streams", func() bool { return strings.Contains(relay.Log(), `"msg":"streaming"`) })
 	}
+
 	insert(2, "b", "'not a topic'")
 	insert(3, "c", "'not a topic'")
 	insert(4, "d", "NULL")
 	letters("2")
 	published("a", "d")
+
 	for _, command := range []string{"dead-letter list", "dead-letter show " + fmt.Sprintf(id, 2), "pause", "pause --status", "resume"} {
 		run(command)
 	}
+
 	f.DB.Exec(t, "UPDATE public.outbox_dead_letter SET topic = NULL WHERE aggregate_id = 'b'")
 	run("dead-letter retry --event-id " + fmt.Sprintf(id, 2))
 	run("dead-letter discard --yes --event-id " + fmt.Sprintf(id, 3))
@@ -153,6 +160,7 @@ func exercise(t *testing.T, f *fixture.Fixture, id string) {
 	if after == "mark" {
 		run("replay --event-id " + fmt.Sprintf(id, 1))
 	}
+
 	succeeds(t, f, "doctor")
 	relay.Stop(t)
 	for _, problem := range []string{"SQLSTATE", "session ended, "} {
@@ -175,9 +183,11 @@ func TestOverloadsAreNeverCalled(t *testing.T) {
 			f.DB.Exec(t, overloadsSQL)
 			withPath(f, "public,trap,pg_catalog")
 			succeeds(t, f, "migrate up --functions "+s.migrate)
+
 			for _, command := range []string{"migrate up", "migrate status", "migrate print", "migrate role", "inspect public.outbox"} {
 				succeeds(t, f, command)
 			}
+
 			exercise(t, f, uuids)
 			succeeds(t, f, "slot list")
 			switch s.name {
@@ -209,12 +219,14 @@ func TestOverloadsAreNotCalledInOtherSessions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f.DB.Exec(t, functions)
 	f.DB.Exec(t, overloadsSQL)
 	cfg, err := postgres.ParseURL(withPath(f, "public,trap,pg_catalog"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	conn, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -229,10 +241,12 @@ func TestOverloadsAreNotCalledInOtherSessions(t *testing.T) {
 	if _, err := conn.Exec(ctx, script); err != nil {
 		t.Fatalf("run the printed migrations: %v", err)
 	}
+
 	o.Notify = true
 	if _, err := migrations.Up(ctx, conn, o); err != nil {
 		t.Fatal(err)
 	}
+
 	in, err := inbox.New(conn, inbox.Config{Consumer: "billing"})
 	if err != nil {
 		t.Fatal(err)
@@ -243,6 +257,7 @@ func TestOverloadsAreNotCalledInOtherSessions(t *testing.T) {
 	if _, err := in.Prune(ctx, 1000*time.Hour); err != nil {
 		t.Error(err)
 	}
+
 	var path string
 	if err := conn.QueryRow(ctx, "SHOW search_path").Scan(&path); err != nil || path != "public,trap,pg_catalog" {
 		t.Errorf("the session's path is now %q (%v)", path, err)
@@ -301,6 +316,7 @@ func TestTriggersSeeTheirSearchPath(t *testing.T) {
 			if url := withPath(f, "app,public"); s.name == "polling delete" { // this form is applied after connecting
 				f.Setenv("DATABASE_URL", strings.Replace(url, "options=-csearch_path%3D", "search_path=", 1))
 			}
+
 			succeeds(t, f, "migrate up "+s.migrate)
 			f.DB.Exec(t, applicationSQL)
 			want := []string{"outbox_dead_letter INSERT deferred", "outbox_dead_letter UPDATE first", "walrelay_state INSERT each_row"}
@@ -313,6 +329,7 @@ func TestTriggersSeeTheirSearchPath(t *testing.T) {
 			case "polling delete":
 				want = append(want, "outbox DELETE first", "outbox DELETE each_row", "outbox DELETE deferred")
 			}
+
 			f.DB.Exec(t, "CREATE EVENT TRIGGER on_ddl ON ddl_command_end EXECUTE FUNCTION app.on_ddl()")
 			exercise(t, f, uuids)
 			if s.settings["OUTBOX_RETENTION"] != "" {
@@ -343,26 +360,31 @@ func TestWritesKeepTheirPlan(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Bare())
 	ctx := fixture.Within(t, fixture.Limit)
+
 	f.DB.Exec(t, `CREATE TABLE t (n int); CREATE SEQUENCE plans;
 		CREATE FUNCTION planned() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN nextval('public.plans'); END$$;
 		CREATE FUNCTION on_write() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM FROM t; RETURN NULL; END$$;
 		CREATE TRIGGER on_write AFTER INSERT ON t EXECUTE FUNCTION on_write();
 		ALTER DATABASE `+f.DB.Name+` SET plan_cache_mode = force_generic_plan`)
+
 	cfg, err := postgres.ParseDatabase(f.DB.URL(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	conn, err := postgres.Connect(ctx, cfg, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close(ctx)
+
 	const writes = 20
 	for n := range writes {
 		if _, err := postgres.Write(ctx, conn, "INSERT INTO public.t VALUES ($1::int + public.planned())", n); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	var plans int // other sessions can invalidate a plan too
 	if err := conn.QueryRow(ctx, "SELECT last_value FROM public.plans").Scan(&plans); err != nil || plans >= writes {
 		t.Errorf("%d writes were planned %d times (%v)", writes, plans, err)
@@ -379,12 +401,14 @@ func TestTypesOfExtensions(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_MODE", c.mode), fixture.Set("OUTBOX_RETENTION", "1h"),
 				fixture.Set("OUTBOX_PENDING", "status=NEW"), fixture.Set("OUTBOX_PUBLISHED", "status=SENT"))
+
 			f.DB.Exec(t, fmt.Sprintf(`CREATE EXTENSION citext; CREATE EXTENSION ltree; CREATE DOMAIN label AS citext; CREATE SEQUENCE calls;
 				CREATE FUNCTION trap(label, label) RETURNS bool LANGUAGE sql AS $$SELECT nextval('public.calls') < 0$$;
 				CREATE OPERATOR = (LEFTARG = label, RIGHTARG = label, FUNCTION = trap);
 				CREATE TABLE outbox (id %[1]s PRIMARY KEY DEFAULT md5(random()::text)::%[1]s, event_id %[1]s NOT NULL, aggregate_type text NOT NULL,
 					aggregate_id text NOT NULL, event_type text NOT NULL, payload jsonb, topic text, status %[1]s NOT NULL DEFAULT 'NEW',
 					created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz)`, c.typ))
+
 			succeeds(t, f, "migrate up")
 			exercise(t, f, "Event%d")
 			id := f.DB.Text(t, "SELECT id FROM outbox WHERE aggregate_id = 'a' AND status::text = 'SENT'")
@@ -415,6 +439,7 @@ func TestFunctionsThatNeedTheirOwnSearchPath(t *testing.T) {
 		CREATE FUNCTION outer_key(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT inner_key($1)';
 		CREATE INDEX ON outbox (outer_key(aggregate_id))`)
 	expectOutput(t, f, "run", fix)
+
 	f.Setenv("RELAY_MODE", "wal")
 	f.Setenv("RELAY_AFTER_PUBLISH", "keep") // without a trial update, the first query fails
 	relay := f.Relay(t)

@@ -42,6 +42,7 @@ func (w *cluster) testSASL(t *testing.T) {
 	mechanism := func(name string, more ...string) map[string]string {
 		return w.tlsEnv(append(more, "KAFKA_SASL_MECHANISM="+name)...)
 	}
+
 	for name, env := range map[string]map[string]string{
 		"plain":              mechanism("PLAIN", user...),
 		"scram-sha-256":      mechanism("SCRAM-SHA-256", user...),
@@ -58,6 +59,7 @@ func (w *cluster) testSASL(t *testing.T) {
 			}
 		})
 	}
+
 	t.Run("without-tls", func(t *testing.T) {
 		t.Parallel()
 		env := mechanism("PLAIN", append(user, "KAFKA_TLS=", "KAFKA_TLS_CA_FILE=")...)
@@ -85,9 +87,11 @@ func (w *cluster) testAuthFailures(t *testing.T) {
 	login := func(mechanism string, more ...string) map[string]string {
 		return w.tlsEnv(append([]string{"KAFKA_SASL_MECHANISM=" + mechanism, "KAFKA_SASL_USERNAME=relay", "KAFKA_SASL_PASSWORD=" + password}, more...)...)
 	}
+
 	token := func(more ...string) map[string]string {
 		return w.tlsEnv(append(more, "KAFKA_SASL_MECHANISM=OAUTHBEARER")...)
 	}
+
 	wrong := "KAFKA_SASL_PASSWORD=another"
 	for name, c := range map[string]struct {
 		listener string
@@ -135,6 +139,7 @@ func (w *cluster) testMismatch(t *testing.T) {
 			t.Parallel()
 			r := start(t, w.fixture(t, c.listener, c.env))
 			await(t, r, "kafka unreachable", `"remedy":"`)
+
 			_, remedy, _ := strings.Cut(r.Log(), `"remedy":"`)
 			remedy, _, _ = strings.Cut(remedy, `"`)
 			t.Log(remedy)
@@ -159,6 +164,7 @@ func (w *cluster) forbiddenTopic(t *testing.T) {
 	if _, err := admin.CreateTopic(ctx, 1, 1, nil, secret); err != nil {
 		t.Fatal(err)
 	}
+
 	deny := kadm.NewACLs().Deny("User:" + user).DenyHosts("*").Operations(kadm.OpWrite).Topics(secret).ResourcePatternType(kadm.ACLPatternLiteral)
 	everybody := kadm.NewACLs().Allow("User:*").AllowHosts("*").Operations(kadm.OpAll).Topics(secret).ResourcePatternType(kadm.ACLPatternLiteral)
 	for _, acl := range []*kadm.ACLBuilder{everybody, deny} {
@@ -166,12 +172,15 @@ func (w *cluster) forbiddenTopic(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	r := start(t, f).Ready(t)
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 1)
+
 	insertSecret := `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic) VALUES ('Order', '42', 'OrderCreated', '` + secret + `')`
 	f.DB.Exec(t, insertSecret)
 	await(t, r, "topic cannot be written to", secret, "TOPIC_AUTHORIZATION_FAILED", "grant the relay's user Write on the topic")
+
 	const more = 5
 	for range more {
 		f.DB.Exec(t, insertSecret)

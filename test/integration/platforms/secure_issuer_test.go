@@ -38,6 +38,7 @@ func newIssuer(t *testing.T) *issuer {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	i := &issuer{key: key}
 	i.lifetime.Store(int64(time.Hour))
 	path := filepath.Join(t.TempDir(), "keys.json")
@@ -45,6 +46,7 @@ func newIssuer(t *testing.T) *issuer {
 		"kty": "RSA", "kid": "1", "alg": "RS256", "use": "sig",
 		"n": part(key.N.Bytes()), "e": part(big.NewInt(int64(key.E)).Bytes()),
 	}}}
+
 	writeFile(t, path, marshal(t, set))
 	i.keys = "file://" + path
 	server := httptest.NewServer(nethttp.HandlerFunc(i.serve))
@@ -61,6 +63,7 @@ func (i *issuer) serve(w nethttp.ResponseWriter, r *nethttp.Request) {
 		fmt.Fprintf(w, `{"error":"invalid_client","error_description":"no: %s"}`, secret)
 		return
 	}
+
 	lifetime := time.Duration(i.lifetime.Load())
 	i.issued.Add(1)
 	fmt.Fprintf(w, `{"access_token":%q,"token_type":"Bearer","expires_in":%d}`, i.token(lifetime, audience), int(lifetime.Seconds()))

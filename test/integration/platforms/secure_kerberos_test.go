@@ -27,6 +27,7 @@ func kerberosListener(t *testing.T, kdc *harness.KDC, proxy *harness.Proxy, sett
 	settings["gssapi.sasl.jaas.config"] = fmt.Sprintf(
 		`com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab=%q principal="%s@%s";`,
 		kdc.Keytab(t, principal), principal, harness.Realm)
+
 	return []harness.KafkaOption{
 		harness.Listener(kraft.Listener{Name: "KERBEROS", Protocol: "SASL_SSL", Advertised: proxy.Addr(), Settings: settings}),
 		harness.BrokerSetting("sasl.kerberos.service.name", "kafka"),
@@ -60,6 +61,7 @@ func (w *cluster) kerberosLogin(t *testing.T) {
 	w.kerberos.Cut()
 	f.DB.Exec(t, insertRow)
 	await(t, r, "the keytab does not have the current key", `"wait":"5m0s"`)
+
 	copyFile(t, renewed, keytab)
 	f.Events(t, 3)
 	f.Settled(t)
@@ -88,9 +90,11 @@ func (w *cluster) kerberosMistakes(t *testing.T) {
 	expect("ok", "GSSAPI, over TLS")
 	expect("fail", "principals in the keytab "+keytab+": mistaken@"+harness.Realm, "KAFKA_SASL_USERNAME=other")
 	expect("fail", "does not know the service broker/127.0.0.1: set KAFKA_SASL_KERBEROS_SERVICE_NAME", "KAFKA_SASL_KERBEROS_SERVICE_NAME=broker")
+
 	stopped := harness.NewProxy(t) // it has no target
 	expect("fail", "KDCs, from KRB5_CONFIG or DNS, are running", "KRB5_CONFIG="+harness.Krb5Config(t, stopped.Addr()))
 	expectClockHint(t, f)
+
 	w.kdc.Admin(t, "modprinc", "+requires_preauth", principal) // the KDC then checks the clock itself
 	expectClockHint(t, f)
 	w.kdc.Admin(t, "addprinc", "-randkey", "other/127.0.0.1")
@@ -108,11 +112,13 @@ func expectClockHint(t *testing.T, f *fixture.Fixture) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(cfg.Brokers...), kgo.DisableClientMetrics())...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	mechanism := client.OptValue(kgo.SASL).([]sasl.Mechanism)[0]
 	synctest.Test(t, func(t *testing.T) {
 		_, _, err := mechanism.Authenticate(t.Context(), cfg.Brokers[0])

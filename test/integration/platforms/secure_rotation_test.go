@@ -30,6 +30,7 @@ func (w *cluster) rotatedCertificate(t *testing.T) {
 	f.DB.Exec(t, insertRow)
 	await(t, r, "new certificates cannot be used: keeping the previous ones", "are not a valid key pair")
 	f.Events(t, 2)
+
 	w.mtls.Cut()
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 3)
@@ -43,6 +44,7 @@ func (w *cluster) rotatedCertificate(t *testing.T) {
 	if _, err := kadm.NewClient(w.kafka.Client(t)).CreateACLs(fixture.Within(t, fixture.Limit), deny); err != nil {
 		t.Fatal(err)
 	}
+
 	w.mtls.Cut()
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 4)
@@ -70,6 +72,7 @@ func (w *cluster) rotatedPassword(t *testing.T) {
 	if !r.Running() {
 		t.Fatal("the relay exited")
 	}
+
 	writeFile(t, path, []byte(renewed))
 	f.Events(t, 2)
 	await(t, r, "kafka reachable again")
@@ -89,6 +92,7 @@ func (w *cluster) renewedToken(t *testing.T) {
 	issued := w.issuer.issued.Load()
 	f := w.fixture(t, "LOGIN", w.tlsEnv(append(w.client(password), "KAFKA_SASL_MECHANISM=OAUTHBEARER")...))
 	r := start(t, f).Ready(t)
+
 	written := 0
 	for limit := time.Now().Add(fixture.Limit); w.issuer.issued.Load() < issued+3; written++ {
 		if time.Now().After(limit) {

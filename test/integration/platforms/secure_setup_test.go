@@ -45,6 +45,7 @@ func TestSecured(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a server: not with -short")
 	}
+
 	w := &cluster{ca: harness.NewAuthority(t, "walrelay test"), untrustedCA: harness.NewAuthority(t, "untrusted"), issuer: newIssuer(t),
 		mtls: harness.NewProxy(t), renew: harness.NewProxy(t), kerberos: harness.NewProxy(t)}
 	valid := time.Now().Add(time.Hour)
@@ -53,6 +54,7 @@ func TestSecured(t *testing.T) {
 		return map[string]string{"ssl.keystore.type": "PEM", "ssl.keystore.location": keystore,
 			"ssl.truststore.type": "PEM", "ssl.truststore.location": w.ca.File}
 	}
+
 	login := func(settings map[string]string) map[string]string {
 		const module = "org.apache.kafka.common.security."
 		all := map[string]string{
@@ -64,15 +66,18 @@ func TestSecured(t *testing.T) {
 			"oauthbearer.connections.max.reauth.ms":          "3600000", // enables reauthentication
 			"oauthbearer.sasl.server.callback.handler.class": module + "oauthbearer.OAuthBearerValidatorCallbackHandler",
 		}
+
 		for name, value := range settings {
 			all[name] = value
 		}
 		return all
 	}
+
 	renew := login(tls(good))
 	for _, mechanism := range []string{"plain", "scram-sha-256", "scram-sha-512"} {
 		renew[mechanism+".connections.max.reauth.ms"] = "2000"
 	}
+
 	mutual := tls(good)
 	mutual["ssl.client.auth"] = "required"
 	strict := login(tls(good))
@@ -81,6 +86,7 @@ func TestSecured(t *testing.T) {
 	if w.kdc = harness.NewKDC(t); w.kdc != nil {
 		optional = kerberosListener(t, w.kdc, w.kerberos, tls(good))
 	}
+
 	w.kafka = harness.OwnKafka(t, append(optional,
 		harness.Listener(kraft.Listener{Name: "TLS", Protocol: "SSL", Settings: tls(good)}),
 		harness.Listener(kraft.Listener{Name: "MTLS", Protocol: "SSL", Advertised: w.mtls.Addr(), Settings: mutual}),
@@ -99,6 +105,7 @@ func TestSecured(t *testing.T) {
 		harness.BrokerSetting("sasl.oauthbearer.expected.issuer", issuerName),
 		harness.JavaProperty("org.apache.kafka.sasl.oauthbearer.allowed.urls", w.issuer.keys),
 	)...)
+
 	w.mtls.To(w.kafka.BoundAddr(t, "MTLS"))
 	w.renew.To(w.kafka.BoundAddr(t, "RENEW"))
 	w.user(t, "relay", password)

@@ -76,15 +76,18 @@ func TestEverySettingIsReviewed(t *testing.T) {
 	for _, s := range overridden {
 		reviewed = append(reviewed, s.name)
 	}
+
 	for _, names := range notOverridden {
 		reviewed = append(reviewed, strings.Fields(names)...)
 	}
+
 	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		names := strings.Fields(s.Database(t).Text(t, `SELECT string_agg(name, ' ') FROM pg_settings
 			WHERE category ~ 'Statement Behavior|Locale and Formatting|TCP Settings|Sending Servers|Primary Server|Compatibility|Error Handling'`))
 		if !slices.Contains(names, "wal_sender_timeout") || !slices.Contains(names, "statement_timeout") {
 			t.Fatalf("the categories have changed: %v", names)
 		}
+
 		for _, name := range names {
 			if !slices.Contains(reviewed, name) {
 				t.Errorf("%s has not been reviewed", name)
@@ -110,21 +113,25 @@ func TestHarmfulDefaultsAreOverridden(t *testing.T) {
 				alter += fmt.Sprintf("ALTER DATABASE %s SET %s = '%s';", db.Name, o.name, o.harmful)
 			}
 		}
+
 		db.Exec(t, alter)
 		cfg, err := postgres.ParseDatabase(db.URL(), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		sql, err := postgres.Connect(ctx, cfg, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer postgres.Close(sql.PgConn())
+
 		replication, err := postgres.ConnectReplication(ctx, cfg, 15*time.Second, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer postgres.Close(replication)
+
 		for _, o := range overridden {
 			for conn, want := range map[*pgconn.PgConn]string{sql.PgConn(): o.sql, replication: o.replication} {
 				if want == "" || !slices.Contains(known, o.name) {
@@ -149,12 +156,14 @@ func TestServerProbesEveryConnection(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		sql, sqlErr := postgres.Connect(ctx, cfg, 0)
 		command, commandErr := postgres.ConnectURL(ctx, url)
 		replication, replicationErr := postgres.ConnectReplication(ctx, cfg, 15*time.Second, slog.New(slog.DiscardHandler))
 		if err := errors.Join(sqlErr, commandErr, replicationErr); err != nil {
 			t.Fatal(err)
 		}
+
 		for kind, conn := range map[string]*pgconn.PgConn{"SQL": sql.PgConn(), "command": command.PgConn(), "replication": replication} {
 			rows, err := postgres.QuerySimple(ctx, conn,
 				"SELECT current_setting('tcp_keepalives_idle'), current_setting('tcp_keepalives_interval'), current_setting('tcp_keepalives_count')")
@@ -165,6 +174,7 @@ func TestServerProbesEveryConnection(t *testing.T) {
 		}
 	}
 	check(f.DB.URL(), "30 10 3")
+
 	f.DB.Exec(t, "ALTER DATABASE "+f.DB.Name+" SET tcp_keepalives_idle = 600")
 	check(f.DB.URL(), "600 10 3")
 	check(f.DB.URL()+"&TCP_keepalives_interval=20&options=-c%20tcp_keepalives_count%3D5", "600 20 5")
@@ -183,12 +193,14 @@ func TestTransactionTimeout(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	run("ALTER DATABASE " + f.DB.Name + " SET transaction_timeout = '3s'")
 	b := f.Binary(t).Ready(t)
 	run("BEGIN; LOCK pg_publication_rel")
 	fixture.Commit(t, w, fixture.Order("1"))
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", `SELECT count(*) FROM pg_locks JOIN pg_replication_slots ON active_pid = pid
 		WHERE slot_name = '`+f.Slot+`' AND waitstart < now() - interval '4s'`)
+
 	run("COMMIT")
 	f.Events(t, 1)
 	b.Stop(t)
@@ -213,6 +225,7 @@ func TestExistingSlotIsNoFailoverSlot(t *testing.T) {
 	if got := expectFinding(t, p.Fixture, "failover", "warn", "not a failover slot"); len(got.Fix) == 0 || !strings.Contains(got.Fix[0].Text, command) {
 		t.Fatalf("doctor advises %+v", got.Fix)
 	}
+
 	conn, err := pgconn.Connect(t.Context(), p.DB.URL()+"&replication=database")
 	if err != nil {
 		t.Fatal(err)
@@ -221,6 +234,7 @@ func TestExistingSlotIsNoFailoverSlot(t *testing.T) {
 	if _, err := postgres.QuerySimple(t.Context(), conn, command); err != nil {
 		t.Fatal(err)
 	}
+
 	r := p.Relay(t).Ready(t)
 	p.awaitSlot(t)
 	expectFinding(t, p.Fixture, "failover", "ok", "waits for standby")
@@ -239,6 +253,7 @@ func TestSynchronizedStandbyIsDown(t *testing.T) {
 	if err := p.standby.Control().Stop(t.Context(), localdev.Fast); err != nil {
 		t.Fatal(err)
 	}
+
 	fixture.Commit(t, p.Writer(t), fixture.Order("1"))
 	r.Await(t, "synchronized_standby_slots")
 	expectFinding(t, p.Fixture, "failover", "fail", "no standby is connected to slot standby")
@@ -249,6 +264,7 @@ func TestSynchronizedStandbyIsDown(t *testing.T) {
 	if err := p.standby.Control().Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	r = p.Relay(t)
 	p.Events(t, 1)
 	r.Stop(t)

@@ -39,6 +39,7 @@ func TestSettingsOfTheDatabase(t *testing.T) {
 				f.DB.Exec(t, fmt.Sprintf("ALTER DATABASE %s SET %s = '%s'", f.DB.Name, setting, value))
 			}
 		}
+
 		proxy := harness.NewProxy(t) // drops settings from the startup packet
 		proxy.To(server(t, f))
 		proxy.EmulatePooler(harness.Neon)
@@ -47,10 +48,12 @@ func TestSettingsOfTheDatabase(t *testing.T) {
 		f.DB.Exec(t, `INSERT INTO public.outbox (event_id, aggregate_type, aggregate_id, event_type, payload, headers, created_at)
 			VALUES ('00000000-0000-4000-8000-000000000001', 'Order', '1', 'created', decode('00ff5c41', 'hex'), `+
 			`'{"f": 0.30000000000000004, "u": "\u00fc\u20ac"}', '2001-02-03 04:05:06.789012+05:30')`)
+
 		records := f.Events(t, 1)
 		if got := string(records[0].Value); got != "\x00\xff\\A" {
 			t.Errorf("payload %q", got)
 		}
+
 		for name, want := range map[string]string{"created_at": "2001-02-02T22:35:06.789012Z", "f": "0.30000000000000004", "u": "ü€"} {
 			if got, _ := harness.HeaderOf(records[0], name); got != want {
 				t.Errorf("header %s: %q, want %q", name, got, want)
@@ -66,6 +69,7 @@ func TestTimesWithoutAZone(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
 	f.DB.Exec(t, "ALTER DATABASE "+f.DB.Name+" SET timezone = 'Asia/Tokyo'; ALTER TABLE outbox ALTER created_at TYPE timestamp")
+
 	for n, mode := range []string{"wal", "polling"} {
 		f.Setenv("RELAY_MODE", mode)
 		r := f.Relay(t).Ready(t)
@@ -105,6 +109,7 @@ func TestNoLimitOfRetainedWAL(t *testing.T) {
 	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync(), harness.Setting("max_slot_wal_keep_size", "-1"))))
 	r := f.Relay(t)
 	r.Await(t, "max_slot_wal_keep_size = '12GB'")
+
 	f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
 	r.Await(t, "session ended")
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}')")

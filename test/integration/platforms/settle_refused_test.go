@@ -42,24 +42,28 @@ func TestSettlingIsRefused(t *testing.T) {
 				t.Parallel()
 				f := fixture.New(t, fixture.Set("RELAY_MODE", mode), fixture.Set("RELAY_AFTER_PUBLISH", c.after))
 				w := f.Writer(t)
+
 				refused := func() {
 					t.Helper()
 					err := f.Relay(t).Wait(t)
 					if _, fatal := errors.AsType[*postgres.FatalError](err); !fatal {
 						t.Fatalf("the relay exited with %v", err)
 					}
+
 					for _, want := range c.want {
 						if !strings.Contains(err.Error(), want) {
 							t.Errorf("%q does not contain %q", err, want)
 						}
 					}
 				}
+
 				fixture.Commit(t, w, fixture.Order("1"))
 				f.DB.Exec(t, c.sql)
 				refused()
 				f.DB.Exec(t, c.fix)
 				r := f.Relay(t).Ready(t)
 				f.Events(t, 1)
+
 				// Repeat the rejection under a running relay. A foreign key cannot cause that, because
 				// nothing references a new row.
 				if c.name != "foreign key" {
@@ -69,6 +73,7 @@ func TestSettlingIsRefused(t *testing.T) {
 					if err := r.Wait(t); err == nil || !strings.Contains(err.Error(), c.want[0]) {
 						t.Errorf("the relay exited with %v", err)
 					}
+
 					for range 3 {
 						refused()
 					}

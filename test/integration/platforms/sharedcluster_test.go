@@ -35,6 +35,7 @@ func (p *pair) switchOver(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(former.Dir(), "data", "standby.signal"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	former.Configure(map[string]string{
 		"primary_conninfo":  fmt.Sprintf("host=127.0.0.1 port=%d user=postgres application_name=standby", p.primary.Control().Port()),
 		"primary_slot_name": "",

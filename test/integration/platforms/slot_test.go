@@ -44,6 +44,7 @@ func TestSlotOlderThanItsPublication(t *testing.T) {
 		f.Verify(t, f.Rows(t))
 		return
 	}
+
 	err := f.Relay(t).Wait(t)
 	var mode *postgres.ModeError
 	if !errors.As(err, &mode) || !strings.Contains(err.Error(), "42704") || !strings.Contains(mode.Remedy, "drop the slot") {
@@ -63,12 +64,14 @@ func TestTwoTables(t *testing.T) {
 	own := second.DB
 	second.DB = first.DB
 	b := second.Relay(t).Ready(t)
+
 	both := [2][]oracle.Committed{}
 	for i, f := range []*fixture.Fixture{first, second} {
 		both[i] = oracle.Load{Rows: 3, Until: 100}.Run(t.Context(), t, f.DB, f.Table)
 		f.Events(t, len(both[i]))
 		f.Settled(t)
 	}
+
 	a.Stop(t)
 	b.Stop(t)
 	for i, f := range []*fixture.Fixture{first, second} {

@@ -26,6 +26,7 @@ func TestNoFallbackOvertakesASynchronizedStandby(t *testing.T) {
 	if err := p.standby.Control().Stop(t.Context(), localdev.Fast); err != nil {
 		t.Fatal(err)
 	}
+
 	p.DB.Exec(t, fmt.Sprintf(insertOrder, "outbox"))
 	expectWaiting := func(r *fixture.Relay, message string) {
 		t.Helper()

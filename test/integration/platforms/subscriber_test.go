@@ -55,6 +55,7 @@ func TestBlueGreenCutover(t *testing.T) {
 				f.DB.Exec(t, insertOrderSQL)
 				blue.Events(t, total)
 			}
+
 			old := blue.Relay(t).Ready(t)
 			publish(blue, 1)
 			green := subscribe(t, blue, "ALL TABLES", option)
@@ -63,19 +64,23 @@ func TestBlueGreenCutover(t *testing.T) {
 			if got := finding(t, green, "subscriber"); got.Status != "warn" {
 				t.Errorf("doctor reports %+v", got)
 			}
+
 			publish(blue, 2)
 			old.Stop(t)
 			end := blue.DB.Text(t, "SELECT pg_current_wal_lsn()")
 			blue.DB.Eventually(fixture.Within(t, fixture.Limit), t,
 				"1", "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'move' AND replay_lsn >= '"+end+"'")
+
 			green.DB.Exec(t, "SELECT setval(pg_get_serial_sequence('outbox', 'id'), 2)")
 			if value == "keep" {
 				green.DB.Exec(t, "SELECT pg_create_logical_replication_slot('"+green.Slot+"', 'pgoutput')")
 			}
+
 			dropSubscription(t, green)
 			if next.Ready(t); value != "polling" {
 				next.Await(t, "msg=streaming")
 			}
+
 			publish(green, 3)
 			next.Stop(t)
 			var positions []string
@@ -98,6 +103,7 @@ func TestSubscriptionWithoutRelayTables(t *testing.T) {
 	green.UseRelayRole(t)
 	r := green.Relay(t).Ready(t)
 	r.Await(t, "every event is published twice")
+
 	fixture.Commit(t, blue.Writer(t), fixture.Order("1"))
 	blue.Events(t, 1)
 	r.Stop(t)
@@ -123,6 +129,7 @@ func TestReturnToBlue(t *testing.T) {
 				blue.Events(t, total)
 				r.Stop(t)
 			}
+
 			publish(blue, 1)
 			green := subscribe(t, blue, "ALL TABLES", options...)
 			dropSubscription(t, green)

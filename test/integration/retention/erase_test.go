@@ -68,6 +68,7 @@ func TestAdvisedChangesAfterErasure(t *testing.T) {
 		setNotNull = "ALTER TABLE outbox ALTER created_at SET NOT NULL"
 		addCreated = " ADD created_at timestamptz NOT NULL DEFAULT now();"
 	)
+
 	for name, c := range map[string]struct {
 		columns, change string
 		replay          bool
@@ -102,6 +103,7 @@ func TestAdvisedChangesAfterErasure(t *testing.T) {
 				f.DB.Exec(t, "TRUNCATE walrelay_state; UPDATE outbox_dead_letter SET letter_held_at = now() + interval '1 hour'")
 				f.Setenv("REPLICATION_SLOT", f.Slot+"_0")
 			}
+
 			r = f.Relay(t).Ready(t)
 			insertMails(t, f, "new", "NULL", 1)
 			fixture.Await(t, "a round has succeeded", func() bool { return r.Metric(t, "walrelay_retention_last_success_timestamp_seconds") > 0 })
@@ -143,6 +145,7 @@ func TestErasureAsInTheManual(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := fixture.New(t)
 	r := f.Relay(t).Ready(t)
 	for _, key := range []string{"customer-42", "customer-43"} {
@@ -167,6 +170,7 @@ func TestErasureAsInTheManual(t *testing.T) {
 			t.Errorf("%s returns %q, want only customer-43", sql, got)
 		}
 	}
+
 	last := make(map[string][]byte)
 	for _, record := range f.ReadAll(t) {
 		last[string(record.Key)] = record.Value

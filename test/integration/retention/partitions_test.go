@@ -76,17 +76,20 @@ func TestPartitionsPastRetention(t *testing.T) {
 			FOR p IN SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = 'outbox'::regclass `+
 			`AND pg_get_expr((SELECT relpartbound FROM pg_class WHERE oid = inhrelid), inhrelid) <> 'DEFAULT'
 				ORDER BY inhrelid DESC LIMIT 10 LOOP EXECUTE 'DROP TABLE ' || p; END LOOP; END $$`)
+
 		gone := pastDay(t, f, 5)
 		young := pastDay(t, f, 4)
 		empty := pastDay(t, f, 3)
 		f.DB.Exec(t, insertSQL(f, ago(5), 1000, "now() - interval '30 hours'"))
 		f.DB.Exec(t, insertSQL(f, ago(4), 1000, "CASE WHEN n = 500 THEN now() - interval '1 hour' ELSE now() - interval '30 hours' END"))
 		f.DB.Exec(t, insertSQL(f, ago(9), 100, "CASE WHEN n <= 40 THEN now() - interval '1 hour' ELSE now() - interval '30 hours' END")) // in the DEFAULT partition
+
 		// A row in the DEFAULT partition prevents the creation of a partition for its day.
 		f.DB.Exec(t, insertSQL(f, "now() + interval '13 days'", 1, "now()"))
 		r := f.Relay(t).Ready(t)
 		limit := fixture.Within(t, retentionTimeout)
 		f.DB.Eventually(limit, t, young, partitions(gone, young, empty))
+
 		// Yesterday to 14 days ahead is 16 partitions; young adds one, and day 13 cannot be created.
 		f.DB.Eventually(limit, t, "16", days)
 		f.DB.Eventually(limit, t, "41", "SELECT count(*) FROM outbox_default")
@@ -94,11 +97,13 @@ func TestPartitionsPastRetention(t *testing.T) {
 			"SELECT count(*) FROM outbox WHERE created_at < now() - interval '3 days 12 hours' AND created_at > now() - interval '8 days'"); n != "1000" {
 			t.Errorf("%s rows are left of the day that stays, want all of them", n)
 		}
+
 		for name, want := range map[string]float64{"walrelay_retention_partitions_dropped_total": 2, "walrelay_retention_partitions_ahead": 12,
 			"walrelay_retention_rows_deleted_total": 60, "walrelay_retention_errors_total": 0} {
 			fixture.Await(t, fmt.Sprintf("%s is %v", name, want), func() bool { return r.Metric(t, name) == want })
 		}
 		r.Await(t, "its rows are in the DEFAULT partition")
+
 		f.DB.Exec(t, insertSQL(f, "now() + interval '10 days'", 5, "")) // into a partition that the relay created
 		f.Events(t, 5)
 		f.Settled(t)
@@ -139,6 +144,7 @@ func TestPartitionWithOpenTransactionIsKept(t *testing.T) {
 			if _, err := tx.Exec(t.Context(), insertSQL(f, ago(3), 1, "")); err != nil {
 				t.Fatal(err)
 			}
+
 			f.Setenv("OUTBOX_RETENTION", "24h")
 			f.Setenv("LOG_LEVEL", "debug")
 			busy := startWriter(t, f)
@@ -150,6 +156,7 @@ func TestPartitionWithOpenTransactionIsKept(t *testing.T) {
 			if err := tx.Commit(t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			written := busy()
 			f.Events(t, written+2)
 			f.Settled(t)
@@ -207,6 +214,7 @@ func TestCommitWhileWaitingToDropPartition(t *testing.T) {
 		if _, err := tx.Exec(t.Context(), insertSQL(f, ago(3), 1, "")); err != nil {
 			t.Fatal(err)
 		}
+
 		watcher := f.DB.Connect(t)
 		r := f.Relay(t).Ready(t)
 		limit := time.Now().Add(fixture.Limit)
@@ -217,6 +225,7 @@ func TestCommitWhileWaitingToDropPartition(t *testing.T) {
 				t.Fatal("the relay never waited for the lock", err)
 			}
 		}
+
 		if err := tx.Commit(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -236,6 +245,7 @@ func TestPartitionsWithUnpublishedRowsStay(t *testing.T) {
 	day := pastDay(t, f, 3)
 	f.DB.Exec(t, insertSQL(f, ago(3), 100, "now() - interval '30 hours'"))
 	f.DB.Exec(t, insertSQL(f, ago(3), 1, ""))
+
 	// Lock the row, so that the relay cannot mark it as published.
 	locker, err := f.DB.Connect(t).Begin(t.Context())
 	if err != nil {
@@ -244,6 +254,7 @@ func TestPartitionsWithUnpublishedRowsStay(t *testing.T) {
 	if _, err := locker.Exec(t.Context(), "SELECT FROM outbox WHERE published_at IS NULL FOR UPDATE"); err != nil {
 		t.Fatal(err)
 	}
+
 	r := f.Relay(t).Ready(t)
 	r.Await(t, "it has unpublished rows")
 	if left := f.DB.Text(t, partitions(day)); left != day {
@@ -269,17 +280,20 @@ func TestPartitionsNeedTheOwner(t *testing.T) {
 		f.DB.Exec(t, fmt.Sprintf("CREATE ROLE %s; CREATE ROLE %s LOGIN; GRANT CREATE ON SCHEMA public TO %s", owner, role, owner))
 		t.Cleanup(func() { f.DB.DropRole(t, owner) })
 		t.Cleanup(func() { f.DB.DropRole(t, role) })
+
 		o := migrations.Options{Table: f.Table, Columns: f.Config(t).Outbox.Columns, Publication: f.DB.Name, Polling: true, Retention: true}
 		sql, err := migrations.Role(o, role, "mark")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		f.DB.Exec(t, sql)
 		f.DB.Exec(t, "DROP TABLE outbox_p"+time.Now().UTC().AddDate(0, 0, 14).Format("20060102"))
 		cfg, err := pgx.ParseConfig(f.DB.URL())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		f.Setenv("DATABASE_URL", fmt.Sprintf("postgres://%s@%s:%d/%s", role, cfg.Host, cfg.Port, cfg.Database))
 		r := f.Relay(t).Ready(t)
 		r.Await(t, "its owner is a superuser")
@@ -288,12 +302,14 @@ func TestPartitionsNeedTheOwner(t *testing.T) {
 			FOR p IN SELECT relid FROM pg_partition_tree('outbox') LOOP EXECUTE format('ALTER TABLE %%s OWNER TO %s', p); END LOOP; END $$`, owner))
 		r = f.Relay(t).Ready(t)
 		r.Await(t, fmt.Sprintf(`GRANT \"%s\" TO \"%s\"`, owner, role))
+
 		f.DB.Exec(t, insertSQL(f, "now()", 1, ""))
 		f.Events(t, 1)
 		r.Stop(t)
 		f.DB.Exec(t, fmt.Sprintf("GRANT %s TO %s", owner, role))
 		r = f.Relay(t).Ready(t)
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "", partitions(day))
+
 		// After a lock timeout, creation is retried a minute later.
 		f.DB.Eventually(fixture.Within(t, 2*fixture.Limit), t, "17 of 17", fmt.Sprintf(
 			"SELECT count(*) FILTER (WHERE relowner = '%s'::regrole) || ' of ' || count(*) FROM pg_class WHERE relispartition AND relkind = 'r'", owner))
@@ -330,6 +346,7 @@ func TestPartitionsWithoutRetention(t *testing.T) {
 	if n := r.Metric(t, "walrelay_retention_partitions_ahead"); n != 1 {
 		t.Errorf("%v days are ahead, want 1", n)
 	}
+
 	r.Stop(t)
 	if left := f.DB.Text(t, partitions(day)); left != day {
 		t.Error("a partition was dropped")
@@ -344,6 +361,7 @@ func TestCustomPartitioning(t *testing.T) {
 		`CREATE TABLE outbox (id bigserial, event_id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text, payload jsonb,
 		created_at timestamptz DEFAULT now(), published_at timestamptz, PRIMARY KEY (id, created_at)) PARTITION BY RANGE (created_at);
 		CREATE TABLE everything PARTITION OF outbox FOR VALUES FROM ('2000-01-01') TO ('2100-01-01')`)
+
 	f.DB.Exec(t, insertSQL(f, ago(3), 100, "now() - interval '30 hours'"))
 	f.DB.Exec(t, insertSQL(f, ago(3), 1, "now()"))
 	r := f.Relay(t).Ready(t)

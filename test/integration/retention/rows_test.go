@@ -22,6 +22,7 @@ func TestRetention(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			first.Stop(t)
 			f.DB.Exec(t,
 				`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) SELECT 'Order', n::text, 'created', now() FROM generate_series(1, 5000) n`)
@@ -30,6 +31,7 @@ func TestRetention(t *testing.T) {
 			if _, err := lock.Exec(t.Context(), "SELECT FROM outbox WHERE id IN (7, 2001) FOR UPDATE"); err != nil {
 				t.Fatal(err)
 			}
+
 			left := "SELECT count(*) FILTER (WHERE published_at < now() - interval '24 hours') || ' old, ' || count(*) FILTER " +
 				"(WHERE published_at > now() - interval '24 hours' AND id > 3500 AND id % 100 <> 0) || ' young' FROM outbox"
 			r := f.Relay(t).Ready(t)
@@ -37,6 +39,7 @@ func TestRetention(t *testing.T) {
 			if n := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE id % 100 = 0"); n != "50" {
 				t.Errorf("%s: %s of 50 rows that were not published are left", mode, n)
 			}
+
 			const deleted = "walrelay_retention_rows_deleted_total" // it rises just after each commit
 			fixture.Await(t, "the deleted rows are counted", func() bool { return r.Metric(t, deleted) >= 3463 })
 			if n := r.Metric(t, deleted); n != 3463 {
@@ -45,6 +48,7 @@ func TestRetention(t *testing.T) {
 			if err := lock.Rollback(t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			r.Stop(t)
 			second := f.Relay(t).Ready(t)
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0 old, 1485 young", left)
@@ -60,12 +64,14 @@ func TestRetentionWithoutPrivilege(t *testing.T) {
 	role := f.Slot + "_keeper"
 	f.DB.Exec(t, fmt.Sprintf("CREATE ROLE %s LOGIN; GRANT SELECT, UPDATE (published_at) ON outbox TO %s", role, role))
 	defer func() { f.DB.Exec(t, fmt.Sprintf("DROP OWNED BY %s; DROP ROLE %s", role, role)) }()
+
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) "+
 		"VALUES ('Order', '1', 'created', now() - interval '2 hours'), ('Order', '1', 'created', NULL)")
 	cfg, err := pgx.ParseConfig(f.DB.URL())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f.Setenv("DATABASE_URL", fmt.Sprintf("postgres://%s@%s:%d/%s", role, cfg.Host, cfg.Port, cfg.Database))
 	r := f.Relay(t).Ready(t)
 	r.Await(t, `GRANT DELETE ON \"public\".\"outbox\"`)
@@ -111,8 +117,10 @@ func TestRetentionOfOtherTables(t *testing.T) {
 				append(c.opts, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("OUTBOX_RETENTION", "24h"), fixture.Set("OUTBOX_TABLE", "public.messages"),
 					fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "-"),
 					fixture.Set("ROUTER_TOPIC", "{service}.all"), fixture.Set("RELAY_EXISTING_ROWS", "publish"))...)
+
 			f.DB.Exec(t,
 				"CREATE TABLE messages ("+c.table+", n int, aggregate_id text, payload text, created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz)")
+
 			// Interleave expired and recent rows, as after space reuse. Every third row is recent.
 			f.DB.Exec(t, fmt.Sprintf(`INSERT INTO messages (n, payload, status, published_at) SELECT n, repeat('x', 300), %s,
 				now() - CASE WHEN n %% 3 = 0 THEN interval '23 hours' ELSE interval '25 hours' END FROM generate_series(1, 30000) n`, c.status))
@@ -125,13 +133,16 @@ func TestRetentionOfOtherTables(t *testing.T) {
 			if _, err := lock.Exec(t.Context(), "SELECT FROM messages WHERE n IN (5, 20000) FOR UPDATE"); err != nil {
 				t.Fatal(err)
 			}
+
 			r := f.Relay(t).Ready(t)
 			old := "published_at < now() - interval '24 hours' AND status IS DISTINCT FROM 'FAILED'"
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "5,20000", "SELECT string_agg(n::text, ',' ORDER BY n) FROM messages WHERE "+old)
+
 			failed := 0
 			if c.status != "NULL" {
 				failed = 2000 // the FAILED rows, out of 3000, that are older than the retention
 			}
+
 			got := f.DB.Text(t, "SELECT count(*) FILTER (WHERE n % 3 = 0 AND n > 0) || ' young, ' || count(*) FILTER (WHERE status = 'FAILED' "+
 				"AND n % 3 <> 0) || ' failed, ' || count(*) FILTER (WHERE n < 0) || ' new' FROM messages")
 			want := fmt.Sprintf("10000 young, %d failed, 5 new", failed)

@@ -26,6 +26,7 @@ func TestAdviceTerminatesOnlyTheOldestTransaction(t *testing.T) {
 	for _, conn := range []*pgx.Conn{forgotten, first, last} {
 		beginWrite(t, conn)
 	}
+
 	advice := func(want *pgx.Conn, text string) string {
 		t.Helper()
 		all := terminateSQL.FindAllString(text, -1)
@@ -34,6 +35,7 @@ func TestAdviceTerminatesOnlyTheOldestTransaction(t *testing.T) {
 		}
 		return all[0]
 	}
+
 	create := fixture.Command(t, f.Environ(), "slot", "create")
 	create.Code(t)
 	stale := advice(forgotten, create.Log())
@@ -41,6 +43,7 @@ func TestAdviceTerminatesOnlyTheOldestTransaction(t *testing.T) {
 	if _, err := forgotten.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
+
 	beginWrite(t, forgotten)
 	if n := f.DB.Text(t, "SELECT count(*) FROM ("+stale+") t"); n != "0" {
 		t.Errorf("outdated advice terminated %s sessions", n)
@@ -62,6 +65,7 @@ func TestAdviceSparesTheSlotOfAnotherOutbox(t *testing.T) {
 	if migrate := fixture.Command(t, f.Environ(), "migrate", "up"); migrate.Code(t) != 0 {
 		t.Fatal(migrate.Log())
 	}
+
 	f.Setenv("RELAY_MODE", "polling")
 	if advice := findings(t, f, "slot"); strings.Contains(advice, "drop") {
 		t.Errorf("doctor advises a polling relay to drop the slot:\n%s", advice)
@@ -71,6 +75,7 @@ func TestAdviceSparesTheSlotOfAnotherOutbox(t *testing.T) {
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
 	f.DB.Exec(t, "SELECT pg_create_logical_replication_slot('"+f.Slot+"', 'pgoutput', false, true)") // two-phase, so the relay cannot use it
 	f.Setenv("RELAY_MODE", "wal")
+
 	for _, advice := range []string{findings(t, f, "slot"), fmt.Sprint(f.Relay(t).Wait(t))} {
 		if !strings.Contains(advice, "belongs to the relay of public.outbox") || strings.Contains(advice, "drop") {
 			t.Errorf("want the slot's owner and no advice to drop it:\n%s", advice)

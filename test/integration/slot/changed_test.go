@@ -55,14 +55,17 @@ func TestTheTableChanges(t *testing.T) {
 				if c.after == "" {
 					c.after = insert + "'2', 'Placed', '{}')"
 				}
+
 				f.DB.Exec(t, c.after)
 				for name, value := range c.set {
 					f.Setenv(name, value)
 				}
+
 				r = f.Relay(t).Ready(t)
 				f.Events(t, 2)
 				f.Settled(t)
 				r.Stop(t)
+
 				topics := map[string]string{}
 				for _, record := range f.Consumer(t).Records() {
 					if key := string(record.Key); topics[key] != "" {
@@ -70,6 +73,7 @@ func TestTheTableChanges(t *testing.T) {
 					}
 					topics[string(record.Key)] = strings.TrimPrefix(record.Topic, f.Service+".")
 				}
+
 				if c.topics == "" {
 					c.topics = "order.placed order.placed"
 				}
@@ -93,6 +97,7 @@ func TestRowsThatAreChanged(t *testing.T) {
 				f.DB.Exec(t, `BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '`+key+`', 'placed', '{"total": 0}');
 					UPDATE outbox SET payload = '{"total": 42}' WHERE aggregate_id = '`+key+`'; COMMIT`)
 			}
+
 			r := f.Relay(t).Ready(t)
 			awaitMode(t, r, "wal")
 			write("1")
@@ -106,6 +111,7 @@ func TestRowsThatAreChanged(t *testing.T) {
 			if len(records) != 2 {
 				t.Errorf("%d records of 2 events", len(records))
 			}
+
 			for _, record := range records {
 				if string(record.Value) != `{"total": 0}` {
 					t.Errorf("key %s: got %s, want the inserted payload", record.Key, record.Value)

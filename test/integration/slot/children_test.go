@@ -42,6 +42,7 @@ func TestChildTableIsRefused(t *testing.T) {
 				t.Error("migrate up accepted the table")
 			}
 			fixture.Contains(t, migrate.Log(), "child table public.outbox_2026")
+
 			findings := f.Doctor(t)
 			if !slices.ContainsFunc(findings, func(f fixture.Finding) bool {
 				return f.Check == "table" && f.Status == "fail" && strings.Contains(f.Text, "child table public.outbox_2026")
@@ -61,6 +62,7 @@ func TestChildTableAppearsWhileStreaming(t *testing.T) {
 	f.UseRelayRole(t)
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	before := f.DB.Text(t, "SELECT pg_current_wal_lsn()")
 	f.DB.Exec(t, routeToChild+insertOrder)
 	wantChildRefusal(t, r.Wait(t))
@@ -85,6 +87,7 @@ func TestChildTableIsPolled(t *testing.T) {
 			if mode == "auto" {
 				awaitMode(t, r, "wal")
 			}
+
 			f.DB.Exec(t, routeToChild+insertOrder)
 			f.Settled(t)
 			awaitMode(t, r, "polling")

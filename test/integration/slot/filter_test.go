@@ -14,6 +14,7 @@ func TestRowFilterAppliesInEveryMode(t *testing.T) {
 	if harness.Postgres(t).Major < 15 {
 		t.Skip("row filters came with PostgreSQL 15")
 	}
+
 	for _, mode := range []string{"auto", "wal", "polling"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
@@ -21,13 +22,16 @@ func TestRowFilterAppliesInEveryMode(t *testing.T) {
 			filter := func(condition string) {
 				f.DB.Exec(t, `ALTER PUBLICATION "`+f.Slot+`" SET TABLE outbox WHERE (`+condition+`)`)
 			}
+
 			write := func() {
 				f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT k, k, 'placed', '{}' FROM unnest(array['internal', 'Order']) k")
 			}
+
 			marked := func(what, want string) {
 				t.Helper()
 				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, want, "SELECT string_agg(aggregate_type, ' ' ORDER BY id) FROM outbox WHERE published_at IS "+what)
 			}
+
 			filter("aggregate_type <> 'internal'")
 			write()
 			r := f.Relay(t).Ready(t)

@@ -81,6 +81,7 @@ func TestSlotMovedBySomeoneElse(t *testing.T) {
 				r := streaming(t, f)
 				f.DB.Exec(t, insert(1))
 				expect(t, f, "1")
+
 				stop(t, f, r)
 				f.DB.Exec(t, insert(2))
 				missed := f.DB.Text(t, "SELECT pg_current_wal_lsn()")
@@ -93,6 +94,7 @@ func TestSlotMovedBySomeoneElse(t *testing.T) {
 				if g := r.Status().Gap; f.DB.Text(t, fmt.Sprintf("SELECT pg_lsn '%s' BETWEEN '%s' AND '%s'", missed, g.From, g.To)) != "t" {
 					t.Errorf("gap %+v does not contain %s", g, missed)
 				}
+
 				stop(t, f, r)
 				b := f.Binary(t).Ready(t)
 				fixture.Await(t, "the next process shows the stored gap", func() bool { return b.Status(t).Gap != nil })
@@ -120,6 +122,7 @@ func TestSlotIsDrainedAfterChanges(t *testing.T) {
 			if c.setting != "" {
 				f.Setenv(c.setting, c.value)
 			}
+
 			r := streaming(t, f)
 			expect(t, f, "1 2 3")
 			expectNoGap(t, r)
@@ -166,10 +169,12 @@ func TestSlotSurvivesTransientError(t *testing.T) {
 			role := f.Slot + "_role"
 			f.DB.Exec(t, "CREATE ROLE "+role+" LOGIN REPLICATION; GRANT ALL ON ALL TABLES IN SCHEMA public TO "+role)
 			t.Cleanup(func() { f.DB.DropRole(t, role) })
+
 			f.Setenv("DATABASE_URL", strings.Replace(f.DB.URL(), "postgres@", role+"@", 1))
 			r := streaming(t, f)
 			f.DB.Exec(t, c.first)
 			expect(t, f, "1")
+
 			stop(t, f, r)
 			f.DB.Exec(t, "ALTER ROLE "+role+" NOREPLICATION")
 			r = f.Relay(t)
@@ -188,6 +193,7 @@ func TestSlotIsRecreatedAtOnceIfRowsAreDeleted(t *testing.T) {
 	r := streaming(t, f)
 	f.DB.Exec(t, transient(1))
 	r.Await(t, "removes rows")
+
 	dropSlot(t, f)
 	fixture.Await(t, "a second slot is created", func() bool { return strings.Count(r.Log(), "slot created") == 2 })
 	f.DB.Exec(t, transient(2))
@@ -210,6 +216,7 @@ func TestSlotSkipsOnlyTheUndecodableTransaction(t *testing.T) {
 		t.Fatal("the relay advanced the slot by itself")
 	}
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+
 	advice := strings.Fields(regexp.MustCompile(`slot advance --to \S+`).FindString(r.Log()))
 	if code := fixture.Command(t, f.Environ(), append(advice, "--yes")...).Code(t); code != 0 {
 		t.Fatalf("%v exited with %d", advice, code)
@@ -223,6 +230,7 @@ func TestEncodingRemedyWithKeepPublishesEveryRow(t *testing.T) {
 	f := fixture.New(t, fixture.Encoded("WIN1252"), fixture.Payload("text"), fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
 	first := streaming(t, f)
 	f.AwaitHorizon(t, "SELECT 0")
+
 	stop(t, f, first)
 	f.DB.Exec(t, insert(1))
 	f.DB.Exec(t, strings.Replace(insert(2), "'2'", `E'\x81'`, 1)+insert(3))
@@ -233,10 +241,12 @@ func TestEncodingRemedyWithKeepPublishesEveryRow(t *testing.T) {
 		t.Fatalf("the remedy is: %s", remedy)
 	}
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+
 	f.Walrelay(t, 0, append(strings.Fields(commands[0][1]), "--yes")...)
 	f.DB.Exec(t, `UPDATE outbox o SET payload = '2' WHERE strpos(o::text, E'\x81') > 0`)
 	f.Walrelay(t, 0, append(strings.Fields(commands[1][1]), "--yes")...)
 	f.Relay(t)
+
 	var got []string
 	for _, record := range f.Events(t, 4) {
 		got = append(got, string(record.Value))
@@ -267,6 +277,7 @@ func TestSlotIsDrainedAroundMissingPublication(t *testing.T) {
 	f.DB.Exec(t, strings.Replace(insert(2), "'placed'", "'moved'", 1))
 	r := f.Relay(t)
 	r.Await(t, "WAL gap closed")
+
 	f.DB.Exec(t, transient(3))
 	seen := map[string]bool{}
 	for _, record := range f.Events(t, 3) {

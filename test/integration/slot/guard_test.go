@@ -45,14 +45,17 @@ func TestOpenTransactionKeepsTheSlot(t *testing.T) {
 	f.UseRelayRole(t)
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	const event = "BEGIN;" + insertOrder + "DELETE FROM outbox; COMMIT"
 	report := s.Database(t).Connect(t)
 	beginWrite(t, report)
+
 	for n := 1; n <= 5; n++ {
 		f.DB.Exec(t, "SELECT pg_switch_wal()")
 		f.DB.Exec(t, event)
 		f.Events(t, n)
 	}
+
 	culprit := fmt.Sprintf("pid %d of ", report.PgConn().PID())
 	r.Await(t, culprit)
 	fixture.Await(t, "the alert's metric is set", func() bool { return r.Metric(t, "walrelay_slot_over_limit") == 1 })
@@ -69,6 +72,7 @@ func TestOpenTransactionKeepsTheSlot(t *testing.T) {
 	if err := s.Control().Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	f.DB.Exec(t, event)
 	next := f.Relay(t).Ready(t)
 	awaitMode(t, next, "wal")
@@ -91,6 +95,7 @@ func TestDiskGuardAfterSetRole(t *testing.T) {
 	f.DB.Exec(t, "REVOKE EXECUTE ON FUNCTION pg_drop_replication_slot FROM PUBLIC")
 	warning := findings(t, f, "disk guard")
 	fixture.Contains(t, warning, "warn cannot enforce REPLICATION_MAX_RETAINED_WAL")
+
 	f.DB.Exec(t, regexp.MustCompile(`GRANT .*`).FindString(warning))
 	if warning := findings(t, f, "disk guard"); warning != "" {
 		t.Errorf("doctor still warns after its fix:\n%s", warning)
@@ -102,6 +107,7 @@ func TestDiskGuardAfterSetRole(t *testing.T) {
 	kafka := harness.NewProxy(t)
 	r := f.Relay(t, f.KafkaThrough(kafka)).Ready(t)
 	awaitMode(t, r, "wal")
+
 	kafka.Pause()
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))

@@ -27,12 +27,14 @@ func TestImportIntoAnotherPublishedTable(t *testing.T) {
 				s.exec("ROLLBACK TO s; RELEASE s; UPDATE other SET v = v; INSERT INTO other VALUES (repeat('x', 3000000)); TRUNCATE other;" +
 					events(11, 12) + bulk + "COMMIT")
 				s.expect(10, 12)
+
 				s.overtake(3)
 				r.Stop(t)
 				s.verify()
 				if r.Reconnects(t) != 0 {
 					t.Errorf("a session was restarted:\n%s", r.Log())
 				}
+
 				records := s.ReadAll(t)
 				for i, want := range []int{0, 0, 0, 4002, 4003, 0} {
 					if got, _ := harness.HeaderOf(records[i], "position"); !strings.HasSuffix(got, fmt.Sprintf("/%08x", want)) {
@@ -58,6 +60,7 @@ func TestMessageDuringAnUpsert(t *testing.T) {
 		s.DB.Exec(t, "INSERT INTO prices SELECT n, repeat('x', 1000) FROM generate_series(1, 1000) n ON CONFLICT DO NOTHING")
 		s.overtake(2)
 		s.awaitStatistics("stream_txns >= 2")
+
 		s.exec("COMMIT")
 		s.expect(10, 10)
 		r.Stop(t)

@@ -107,6 +107,7 @@ func TestProtocolsAgree(t *testing.T) {
 					both.Go(two.readToMarker)
 					both.Wait()
 				}
+
 				want := one.messages
 				if errors.Is(two.err, walsender.ErrNeedsProtocol1) && h.ends != "" && strings.Contains(two.err.Error(), h.ends) {
 					t.Log(two.err)
@@ -117,6 +118,7 @@ func TestProtocolsAgree(t *testing.T) {
 					t.Fatalf("protocol 1: %d messages, %d blocks, %v; protocol 2: %d messages, %d blocks, %v",
 						len(want), one.blocks, one.err, len(two.messages), two.blocks, two.err)
 				}
+
 				for i, got := range two.messages {
 					if got != want[i] {
 						t.Fatalf("message %d is %.300q, want %.300q", i, got, want[i])
@@ -148,12 +150,14 @@ func newReader(t *testing.T, db *harness.Database, version string) *reader {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	start := fmt.Sprintf("START_REPLICATION SLOT %s LOGICAL 0/0 (%s, publication_names 'p', messages 'true')", slot, version)
 	r := &reader{relations: make(map[string]string), types: make(map[string]bool)}
 	if r.Stream, err = walsender.Start(t.Context(), conn, start, walsender.Options{Limit: 1 << 20, Notice: func(*pgconn.Notice) {}}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { r.Close() })
+
 	verify := func(problem, xids string, arg any) error {
 		var aborted bool
 		err := sql.QueryRow(context.Background(), "SELECT EXISTS (SELECT FROM "+xids+" x WHERE pg_xact_status(x::text::xid8) = 'aborted')", arg).Scan(&aborted)
@@ -162,6 +166,7 @@ func newReader(t *testing.T, db *harness.Database, version string) *reader {
 		}
 		return err
 	}
+
 	r.assembler = walsender.NewAssembler(r, walsender.AssemblerOptions{
 		Limit:                 8 << 20,
 		Wanted:                func(relation []byte) bool { return !strings.Contains(string(relation), "unwanted") },
@@ -194,6 +199,7 @@ func (r *reader) readToMarker() {
 		if typ != 'd' || body[0] != 'w' {
 			continue
 		}
+
 		m := string(body[walsender.HeaderLen:])
 		r.messages = append(r.messages, slices.Repeat([]string{"unwanted"}, r.assembler.Omitted())...)
 		r.record(m)

@@ -102,6 +102,7 @@ func TestHeldTransactions(t *testing.T) {
 		s.overtake(2)
 		s.exec("ROLLBACK TO s;" + events(14, 15) + "DELETE FROM outbox WHERE payload::int >= 13;" + bulk + "COMMIT")
 		s.expect(10, 15)
+
 		s.exec("BEGIN;" + events(92, 93) + bulk)
 		s.overtake(3)
 		s.exec("ROLLBACK")
@@ -123,6 +124,7 @@ func TestCrashWhileATransactionIsHeld(t *testing.T) {
 		s.exec("BEGIN;" + events(10, 12) + bulk)
 		s.overtake(2)
 		s.Confirmed(t) // past the held rows
+
 		b.Kill(t)
 		b = s.Binary(t)
 		s.overtake(3)
@@ -141,6 +143,7 @@ func TestOverflowAndReturn(t *testing.T) {
 		s.exec("BEGIN;" + events(10, 1500))
 		s.overtake(2)
 		r.Await(t, "with pgoutput protocol 1")
+
 		s.exec("COMMIT")
 		s.expect(10, 1500)
 		fixture.Await(t, "the relay returns to protocol 2", func() bool {
@@ -148,6 +151,7 @@ func TestOverflowAndReturn(t *testing.T) {
 			s.Confirmed(t)
 			return strings.Contains(r.Log(), "return to pgoutput protocol 2")
 		})
+
 		s.overtake(3)
 		s.DB.Exec(t, "SELECT pg_stat_reset_replication_slot('"+s.Slot+"')")
 		s.exec(events(4, 4) + bulk)
@@ -183,6 +187,7 @@ func TestRollbackThatProtocol2Hides(t *testing.T) {
 				s.overtake(2)
 				s.exec("ROLLBACK TO s; RELEASE s;" + events(11, 11) + "COMMIT")
 				s.expect(10, 11)
+
 				s.overtake(3)
 				r.Stop(t)
 				s.verify()

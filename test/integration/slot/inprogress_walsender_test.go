@@ -30,9 +30,11 @@ func TestEndedSessionReleasesABusyWalsender(t *testing.T) {
 					s.DB.Exec(t, harness.RequirePasswordSQL(login))
 					s.Setenv("DATABASE_URL", harness.SecureURL(s.DB.URL(), login))
 				}
+
 				r := s.Relay(t).Ready(t)
 				s.overtake(1)
 				s.Settled(t)
+
 				resume := s.DB.StallWalsenders(t) // like a large transaction, it keeps the walsender from noticing a disconnect
 				pid := s.DB.Text(t, "SELECT active_pid FROM pg_replication_slots WHERE database = current_database()")
 				if c.fails {

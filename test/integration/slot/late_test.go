@@ -122,6 +122,7 @@ func TestRolloutDuringAStall(t *testing.T) {
 		resume := s.stall()
 		s.DB.Exec(t, insertNamed("a1", "b1"))
 		s.awaitLate(b, 2)
+
 		s.DB.Exec(t, "DELETE FROM outbox WHERE published_at IS NOT NULL")
 		b.Stop(t)
 		s.DB.Exec(t, insertNamed("a2"))

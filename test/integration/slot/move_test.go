@@ -30,6 +30,7 @@ func TestSlotDroppedUnderLoad(t *testing.T) {
 			f := auto(t, fixture.Set("RELAY_AFTER_PUBLISH", after))
 			r := f.Relay(t).Ready(t)
 			awaitMode(t, r, "wal")
+
 			load := f.StartLoad(t, oracle.Load{Rows: 3})
 			const drops = 3
 			for n := range drops {
@@ -39,11 +40,13 @@ func TestSlotDroppedUnderLoad(t *testing.T) {
 				awaitMode(t, r, "wal")
 			}
 			f.Events(t, 300*(drops+1))
+
 			committed := load.Stop()
 			f.Settled(t)
 			r.Stop(t)
 			v := f.Verify(t, committed)
 			t.Logf("written %d, lost %d, duplicates %d, slot dropped %d times", len(committed), len(v.Lost), v.Duplicates, drops)
+
 			// Across mode switches, the relay remembers the rows that it has published but not yet marked.
 			// It abandons those in flight if it cannot retake the advisory lock at once, which the exiting walsender may still hold.
 			inFlight := 0
@@ -78,6 +81,7 @@ func TestLongTransactions(t *testing.T) {
 	f.Setenv("RELAY_MODE", "auto")
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "polling")
+
 	var committed []oracle.Committed
 	for i, l := range longTx {
 		time.Sleep(300 * time.Millisecond)
@@ -89,6 +93,7 @@ func TestLongTransactions(t *testing.T) {
 	}
 	awaitMode(t, r, "wal")
 	f.Events(t, 600)
+
 	committed = append(committed, load.Stop()...)
 	f.Settled(t)
 	r.Stop(t)
@@ -110,11 +115,13 @@ func beginLongTx(t *testing.T, f *fixture.Fixture, n int) (all []*longTx) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		l := &longTx{tx: tx}
 		l.insert(t, fmt.Sprintf("long%d", i))
 		if _, err := tx.Exec(t.Context(), "SAVEPOINT s"); err != nil {
 			t.Fatal(err)
 		}
+
 		l.insert(t, fmt.Sprintf("long%d", i))
 		if _, err := tx.Exec(t.Context(), "RELEASE s"); err != nil {
 			t.Fatal(err)
@@ -161,10 +168,12 @@ func TestBlockingTransactionIsLogged(t *testing.T) {
 	later := []*pgx.Conn{f.DB.Connect(t)}
 	open := beginLongTx(t, f, 1)[0]
 	pid := open.tx.Conn().PgConn().PID()
+
 	later = append(later, f.DB.Connect(t))
 	for _, conn := range later {
 		beginWrite(t, conn)
 	}
+
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "polling")
 	w := f.Writer(t)
@@ -172,6 +181,7 @@ func TestBlockingTransactionIsLogged(t *testing.T) {
 	f.Settled(t)
 	r.Await(t, fmt.Sprintf("pid %d of ", pid))
 	fixture.Contains(t, r.Log(), fmt.Sprintf("pg_terminate_backend(%d)", pid))
+
 	for _, conn := range later {
 		conn.Close(t.Context())
 	}
@@ -181,6 +191,7 @@ func TestBlockingTransactionIsLogged(t *testing.T) {
 	if n := f.DB.Text(t, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'"); n != "0" {
 		t.Errorf("%s slots are left behind", n)
 	}
+
 	rows := open.commit(t)
 	awaitMode(t, r, "wal")
 	fixture.Commit(t, w, fixture.Order("b"))
@@ -207,6 +218,7 @@ func TestRelaysOfDifferentModes(t *testing.T) {
 			next.Ready(t)
 			leader.Stop(t)
 		}
+
 		leader = next
 		want := mode
 		if mode == "auto" {
@@ -216,6 +228,7 @@ func TestRelaysOfDifferentModes(t *testing.T) {
 		seen += 200
 		f.Events(t, seen)
 	}
+
 	committed := load.Stop()
 	f.Settled(t)
 	leader.Stop(t)
@@ -229,6 +242,7 @@ func TestKilledDuringModeSwitch(t *testing.T) {
 	t.Parallel()
 	f := auto(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 2})
+
 	for n := range 8 {
 		f.Setenv("RELAY_MODE", []string{"polling", "auto"}[n%2])
 		b := f.Binary(t)
@@ -240,6 +254,7 @@ func TestKilledDuringModeSwitch(t *testing.T) {
 		}
 		b.Kill(t)
 	}
+
 	f.Setenv("RELAY_MODE", "auto")
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
@@ -263,6 +278,7 @@ func TestDiedWhileCopying(t *testing.T) {
 	copying(t, f)
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	fixture.Commit(t, w, fixture.Order("b"))
 	f.Settled(t)
 	r.Stop(t)
@@ -285,9 +301,11 @@ func TestTheSnapshotIsStored(t *testing.T) {
 	copying(t, f)
 	b := f.Binary(t).Ready(t)
 	fixture.Await(t, "it streams", func() bool { return b.Status(t).Phase == "streaming" })
+
 	b.Kill(t)
 	// The killed relay may have confirmed the rows already, and then no duplicate would reveal a missing snapshot.
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT snapshot IS NOT NULL FROM walrelay_state WHERE shard = "+staterow.Phase)
+
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
 	fixture.Commit(t, w, fixture.Order("a"))
@@ -317,10 +335,12 @@ func TestWaitsForASynchronousStandby(t *testing.T) {
 		t.Helper()
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE "+where+") AS \""+what+"\"")
 	}
+
 	// Slot creation has several stages, each of which waits for the transactions then running.
 	first := beginLongTx(t, f, 1)[0]
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "polling")
+
 	waits("the slot waits for the first", "backend_type = 'walsender' AND wait_event_type = 'Lock'")
 	second := beginLongTx(t, f, 1)[0]
 	committed := first.commit(t)
@@ -329,22 +349,27 @@ func TestWaitsForASynchronousStandby(t *testing.T) {
 	if _, err := hidden.tx.Exec(t.Context(), "SET LOCAL synchronous_commit = on"); err != nil {
 		t.Fatal(err)
 	}
+
 	visible := make(chan error, 1)
 	go func() { visible <- hidden.tx.Commit(context.WithoutCancel(t.Context())) }()
 	waits("its commit waits", "wait_event = 'SyncRep'")
 	committed = append(committed, second.commit(t)...)
 	r.Await(t, "slot created")
+
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
+
 	timing.Sleep(t.Context(), time.Second)
 	if got := state(t, f); got != "polling" {
 		t.Errorf("the stored phase is %s while a transaction is invisible", got)
 	}
+
 	f.DB.Exec(t, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
 	if err := <-visible; err != nil {
 		t.Fatal(err)
 	}
+
 	committed = append(committed, hidden.rows...)
 	awaitMode(t, r, "wal")
 	f.Settled(t)

@@ -43,6 +43,7 @@ func TestPendingRowsSurviveTableMove(t *testing.T) {
 			f.DB.Exec(t, "ALTER PUBLICATION "+f.Slot+" SET TABLE outbox")
 		},
 	}
+
 	for name, move := range moves {
 		for _, mode := range []string{"auto", "wal", "polling"} {
 			t.Run(name+"/"+mode, func(t *testing.T) {
@@ -53,6 +54,7 @@ func TestPendingRowsSurviveTableMove(t *testing.T) {
 				w := f.Writer(t)
 				reads := map[string]string{"auto": "wal", "wal": "wal", "polling": "polling"}[mode]
 				r := f.Relay(t).Ready(t)
+
 				// Wait for startup to finish: RELAY_EXISTING_ROWS=skip would skip rows committed earlier.
 				awaitMode(t, r, reads)
 				fixture.Commit(t, w, fixture.Order("a"), fixture.Order("b"))
@@ -63,6 +65,7 @@ func TestPendingRowsSurviveTableMove(t *testing.T) {
 				r = f.Relay(t).Ready(t)
 				f.Settled(t)
 				awaitMode(t, r, reads)
+
 				w2 := f.Writer(t)
 				fixture.Commit(t, w2, fixture.Order("a"), fixture.Order("c"))
 				f.Settled(t)
@@ -70,6 +73,7 @@ func TestPendingRowsSurviveTableMove(t *testing.T) {
 				if v := f.Verify(t, append(w.Committed(), w2.Committed()...)); v.Duplicates > 0 {
 					t.Errorf("%d events were published twice", v.Duplicates)
 				}
+
 				last := ""
 				for _, record := range f.Consumer(t).Records() {
 					if position, ok := harness.HeaderOf(record, "position"); ok && string(record.Key) == "a" {
@@ -82,6 +86,7 @@ func TestPendingRowsSurviveTableMove(t *testing.T) {
 				if moved := name != "another name" && name != "copy takes the name"; moved && mode != "polling" && !strings.HasPrefix(last, "00010001/") {
 					t.Errorf("position %s on another server", last)
 				}
+
 				got := f.DB.Text(t, fmt.Sprintf("SELECT count(*) FROM walrelay_state, pg_control_system() c "+
 					"WHERE outbox = '%s' AND shard = "+staterow.Phase+" AND table_oid = '%s'::regclass AND system_id = c.system_identifier",
 					f.Table.Name, f.Table.Name))
@@ -110,6 +115,7 @@ func TestKeepRequiresDecisionAfterSlotLoss(t *testing.T) {
 	r.Await(t, "publishing starts from now")
 	fixture.Contains(t, r.Log(), `rows="1 row"`, "DELETE FROM", "RELAY_EXISTING_ROWS=publish")
 	awaitMode(t, r, "wal")
+
 	fixture.Commit(t, w, fixture.Order("a"), fixture.Order("b"))
 	f.Events(t, 2)
 	r.Stop(t)
@@ -125,6 +131,7 @@ func TestKeepRequiresDecisionAfterSlotLoss(t *testing.T) {
 	f.Setenv("RELAY_EXISTING_ROWS", "publish")
 	r = f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Events(t, 5)
 	r.Stop(t)
@@ -140,10 +147,12 @@ func TestAStoppedRelayHasConfirmedItsMarks(t *testing.T) {
 	f := fixture.New(t)
 	w := f.Writer(t)
 	r := f.Relay(t).Ready(t)
+
 	for range 20 {
 		fixture.Commit(t, w, fixture.Order("a"))
 	}
 	f.Settled(t)
+
 	marked := f.DB.Text(t, "SELECT pg_current_wal_lsn()")
 	r.Stop(t)
 	if f.DB.Text(t, "SELECT confirmed_flush_lsn >= '"+marked+"' FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'") != "t" {
@@ -160,6 +169,7 @@ func TestKeepStartsFromNowWithoutAState(t *testing.T) {
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'old', 'created', '{}')")
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'new', 'created', '{}')")
 	if got := string(f.Events(t, 1)[0].Key); got != "new" {
 		t.Errorf("event %q was published", got)
@@ -180,9 +190,11 @@ func TestSlotThatLacksARowIsDropped(t *testing.T) {
 	if _, err := writer.Exec(t.Context(), "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', 'a', 'created')"); err != nil {
 		t.Fatal(err)
 	}
+
 	r := f.Relay(t)
 	const slots = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", slots)
+
 	f.DB.Exec(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() "+
 		"AND application_name LIKE 'walrelay%' AND backend_type = 'client backend'")
 	if _, err := writer.Exec(t.Context(), "COMMIT"); err != nil {

@@ -33,6 +33,7 @@ func TestTableThatLeavesAnIndirectPublication(t *testing.T) {
 		changes["other schema"] = change{"TABLES IN SCHEMA public", "CREATE SCHEMA other; ALTER TABLE outbox SET SCHEMA other;" +
 			strings.Replace(insert(1), "outbox", "other.outbox", 1) + "ALTER TABLE other.outbox SET SCHEMA public"}
 	}
+
 	for name, c := range changes {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -40,6 +41,7 @@ func TestTableThatLeavesAnIndirectPublication(t *testing.T) {
 			if name == "unlogged partition" {
 				options = append(options, fixture.Partitioned())
 			}
+
 			f := auto(t, options...)
 			alterPublication(t, f, "DROP PUBLICATION {p}; CREATE PUBLICATION {p} FOR "+c.target+" WITH (publish = 'insert', publish_via_partition_root)")
 			stop(t, f, streaming(t, f))
@@ -72,6 +74,7 @@ func TestSlotAdvancedDuringAPause(t *testing.T) {
 	f.Walrelay(t, 0, "pause")
 	r := f.Relay(t)
 	fixture.Await(t, "the relay is paused", func() bool { return r.Status().Phase == "paused" })
+
 	f.DB.Exec(t, insert(1))
 	f.DB.Exec(t, "SELECT pg_replication_slot_advance('"+f.Slot+"', pg_current_wal_lsn())")
 	f.DB.Exec(t, insert(2))
@@ -89,6 +92,7 @@ func TestSlotAdvancedWhileTheStateIsLocked(t *testing.T) {
 	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM walrelay_state FOR UPDATE"); err != nil {
 		t.Fatal(err)
 	}
+
 	for n := 1; n <= 2; n++ { // the relay's own progress is not a gap
 		r := streaming(t, f)
 		f.DB.Exec(t, insert(n))
@@ -99,6 +103,7 @@ func TestSlotAdvancedWhileTheStateIsLocked(t *testing.T) {
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", `SELECT NOT active AND confirmed_flush_lsn <= until_lsn
 			FROM pg_replication_slots, walrelay_state WHERE slot_name = '`+f.Slot+"' AND shard = "+staterow.SlotRecord)
 	}
+
 	f.DB.Exec(t, insert(3)+insert(4))
 	f.DB.Exec(t, "SELECT pg_replication_slot_advance('"+f.Slot+"', pg_current_wal_lsn())")
 	f.DB.Exec(t, insert(5))
@@ -118,6 +123,7 @@ func TestSpareSlotRecordIsRead(t *testing.T) {
 	r := streaming(t, f)
 	f.DB.Exec(t, insert(1))
 	f.Confirmed(t)
+
 	stop(t, f, r)
 	f.DB.Exec(t, `INSERT INTO walrelay_state (outbox, shard, table_oid, system_id, snapshot, until_lsn)
 		SELECT outbox, `+staterow.FirstSpare+`, table_oid, system_id, snapshot, until_lsn FROM walrelay_state WHERE shard = `+staterow.SlotRecord+`;
@@ -136,6 +142,7 @@ func TestProgressIsStoredOnceTheStateIsUnlocked(t *testing.T) {
 	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM walrelay_state FOR UPDATE"); err != nil {
 		t.Fatal(err)
 	}
+
 	streaming(t, f)
 	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
@@ -153,6 +160,7 @@ func TestExactlyOnceAcrossARestartWhilePolling(t *testing.T) {
 	stop(t, f, streaming(t, f))
 	f.DB.Exec(t, "ALTER ROLE "+role+" NOREPLICATION")
 	r := f.Relay(t)
+
 	for n := 1; n <= 3; n++ { // separate batches: the checkpoint record lists only the last
 		f.DB.Exec(t, insert(n))
 		f.Settled(t)

@@ -14,19 +14,23 @@ func TestDiskGuardKeepsEventsWhoseRowsAreDeleted(t *testing.T) {
 	t.Parallel()
 	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
 	f.UseRelayRole(t)
+
 	command := func(args ...string) string {
 		b := fixture.Command(t, f.Environ(), args...)
 		b.Code(t)
 		return b.Log()
 	}
+
 	const event, kept = "BEGIN;" + insertOrder + "DELETE FROM outbox; COMMIT", "the relay keeps the slot, because the application deletes rows"
 	r := f.Relay(t).Ready(t)
 	var monitoring sync.WaitGroup
 	monitoring.Go(func() { r.Monitor(t.Context()) })
 	t.Cleanup(monitoring.Wait)
+
 	awaitMode(t, r, "wal")
 	f.DB.Exec(t, event)
 	r.Await(t, "the application removes rows itself")
+
 	command("pause")
 	f.DB.Exec(t, event)
 	fill(t, f, 70)
@@ -43,6 +47,7 @@ func TestDiskGuardKeepsEventsWhoseRowsAreDeleted(t *testing.T) {
 	fixture.Contains(t, findings(t, f, "slot"), "permanently loses the unpublished events")
 	fixture.Contains(t, command("slot", "drop"), "they are LOST permanently")
 	f.Setenv("RELAY_MODE", "polling")
+
 	for _, advice := range []string{findings(t, f, "slot"), command("status")} {
 		if strings.Contains(advice, "slot drop") || !strings.Contains(advice, "set RELAY_MODE=wal") {
 			t.Errorf("with RELAY_MODE=polling, the advice is:\n%s", advice)
@@ -63,6 +68,7 @@ func TestKeepRefusesHiddenTablesOfItsOwn(t *testing.T) {
 	role := f.UseRelayRole(t)
 	f.Relay(t).Ready(t).Stop(t)
 	f.DB.Exec(t, insertOrder+"ALTER TABLE outbox ENABLE ROW LEVEL SECURITY") // which does not affect the stream
+
 	for _, table := range []string{"walrelay_state", "outbox_dead_letter"} {
 		f.DB.Exec(t, "ALTER TABLE "+table+" ENABLE ROW LEVEL SECURITY")
 		fixture.Contains(t, findings(t, f, "row security"), "fail hides rows of table public."+table)

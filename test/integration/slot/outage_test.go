@@ -40,6 +40,7 @@ func TestSlotIsRecreatedDuringKafkaOutage(t *testing.T) {
 			kafka := harness.NewProxy(t)
 			r := f.Relay(t, f.KafkaThrough(kafka)).Ready(t)
 			awaitMode(t, r, "wal")
+
 			f.DB.Exec(t, transient(1))
 			f.Confirmed(t)
 			kafka.Pause()
@@ -54,6 +55,7 @@ func TestSlotIsRecreatedDuringKafkaOutage(t *testing.T) {
 				r.Await(t, "WAL gap closed")
 			}
 			expectRecreated(t, f, r)
+
 			f.DB.Exec(t, transient(3))
 			kafka.Resume()
 			awaitPayload(t, f, "3")
@@ -67,11 +69,13 @@ func TestSlotIsRecreatedWhilePaused(t *testing.T) {
 	r := streaming(t, f)
 	f.DB.Exec(t, transient(1))
 	f.Confirmed(t)
+
 	run := func(command string) {
 		if b := fixture.Command(t, f.Environ(), command); b.Code(t) != 0 {
 			t.Fatalf("walrelay %s failed: %s", command, b.Log())
 		}
 	}
+
 	run("pause")
 	expectRecreated(t, f, r)
 	r.Await(t, "pending rows that the slot lacks")
@@ -88,14 +92,17 @@ func TestDiskGuardRunsBetweenSessions(t *testing.T) {
 	kafka := harness.NewProxy(t)
 	r := f.Relay(t, f.KafkaThrough(kafka)).Ready(t)
 	awaitMode(t, r, "wal")
+
 	f.DB.Exec(t, insert(1))
 	f.Settled(t)
 	kafka.Pause()
 	defer kafka.Resume()
+
 	f.DB.Exec(t, insert(2))
 	fixture.Await(t, "the event is in flight", func() bool { return r.Status().InFlight > 0 })
 	f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots")
 	r.Await(t, "waiting for kafka")
+
 	f.DB.Exec(t, insert(3))
 	fill(t, f, 90)
 	r.Await(t, "WAL gap")

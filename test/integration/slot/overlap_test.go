@@ -17,6 +17,7 @@ func TestPolledRowsAreLookedUpInBatches(t *testing.T) {
 	stop(t, f, streaming(t, f))
 	f.DB.Exec(t,
 		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n, 'placed', '0' FROM generate_series(1, "+strconv.Itoa(rows)+") n")
+
 	// Simulate a relay that has published all rows by polling.
 	f.DB.Exec(t, "UPDATE outbox SET published_at = now()")
 	f.DB.Exec(t, "UPDATE walrelay_state SET phase = 'polling' WHERE shard = "+staterow.Phase)
@@ -28,6 +29,7 @@ func TestPolledRowsAreLookedUpInBatches(t *testing.T) {
 	fixture.Await(t, "the relay's backends have exited and reported their statistics", func() bool {
 		return f.DB.Text(t, "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'walrelay%'") == "0"
 	})
+
 	scans, err := strconv.Atoi(f.DB.Text(t, "SELECT seq_scan + idx_scan FROM pg_stat_user_tables WHERE relname = 'outbox'"))
 	if err != nil || scans > rows/10 {
 		t.Errorf("%d scans for %d rows (%v)", scans, rows, err)

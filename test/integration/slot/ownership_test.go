@@ -52,6 +52,7 @@ func TestSlotOfAnotherOwnerIsNotChanged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	billing := outbox.Table{Schema: "public", Name: "billing"}
 	for name, c := range map[string]struct {
 		awaitMode *fixture.Fixture
@@ -75,6 +76,7 @@ func TestSlotOfAnotherOwnerIsNotChanged(t *testing.T) {
 		t.Errorf("slot drop exited with %d, want 1", code)
 	}
 	fixture.Contains(t, cli.Log(), "belongs to database")
+
 	other.DB.Exec(t, `DROP PUBLICATION "`+other.Slot+`"; ALTER TABLE outbox SET UNLOGGED`)
 	r := other.Relay(t).Ready(t)
 	awaitMode(t, r, "polling")
@@ -105,6 +107,7 @@ func TestSlotNeverReleasesSynchronousCommit(t *testing.T) {
 	f.DB.Exec(t, "SELECT pg_reload_conf()")
 	ctx := fixture.Within(t, fixture.Limit)
 	f.DB.Eventually(ctx, t, "*", "SHOW synchronous_standby_names")
+
 	f.DB.Exec(t, "CHECKPOINT") // the checkpointer publishes the setting to committing backends
 	committed := make(chan error, 1)
 	go func() {
@@ -126,6 +129,7 @@ func TestSlotIsFullyConfirmedAfterStop(t *testing.T) {
 	r := streaming(t, f)
 	f.DB.Exec(t, strings.Repeat("BEGIN;"+insert(1)+"COMMIT;", 200))
 	stop(t, f, r)
+
 	// This query comes first: reading the outbox can prune pages, which writes WAL.
 	const runningXactsBytes = 80 // the background writer may add one such record
 	lag, err := strconv.Atoi(f.DB.Text(t, "SELECT pg_current_wal_insert_lsn() - confirmed_flush_lsn FROM pg_replication_slots"))

@@ -17,15 +17,18 @@ func TestPausedUntilTheLimit(t *testing.T) {
 	f := auto(t, fixture.On(s), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
+
 	operator := func(command string) {
 		t.Helper()
 		if c := fixture.Command(t, f.Environ(), command); c.Code(t) != 0 {
 			t.Fatalf("walrelay %s: %s", command, c.Log())
 		}
 	}
+
 	operator("pause")
 	fixture.Commit(t, w, fixture.Order("a"))
 	fixture.Commit(t, w, fixture.Order("a"))
@@ -35,9 +38,11 @@ func TestPausedUntilTheLimit(t *testing.T) {
 	if n := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE published_at IS NULL"); n != "2" {
 		t.Errorf("%s rows are pending, want 2", n)
 	}
+
 	operator("resume")
 	f.Settled(t)
 	awaitMode(t, r, "wal")
+
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
 	r.Stop(t)
@@ -54,25 +59,30 @@ func TestAnotherWorkerIsNotDisturbed(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.Set("RELAY_MODE", mode))
+
 			// A sequence records even updates that are rolled back.
 			f.DB.Exec(t, `CREATE SEQUENCE touched; GRANT USAGE ON touched TO PUBLIC;
 				CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN IF old.published_at IS NULL THEN PERFORM nextval(''touched''); END IF; RETURN new; END';
 				CREATE TRIGGER touch BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION touch();
 				INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) `+
 				`SELECT 'Order', 'a', 'created', '{}', CASE WHEN n = 1 THEN now() END FROM generate_series(1, 50) n`)
+
 			command := func(args ...string) {
 				t.Helper()
 				if c := fixture.Command(t, f.Environ(), args...); c.Code(t) != 0 {
 					t.Fatalf("walrelay %v: %s", args, c.Log())
 				}
 			}
+
 			command("pause", "--wait", "0s")
 			r := f.Relay(t)
 			r.Await(t, "paused")
+
 			command("doctor")
 			if touched := f.DB.Text(t, "SELECT count(*) FROM touched WHERE is_called"); touched != "0" {
 				t.Error("rows that wait were locked")
 			}
+
 			resumed := f.Walrelay(t, 0, "resume")
 			f.Settled(t)
 			r.Stop(t)
@@ -87,6 +97,7 @@ func TestPausedRelayReportsWhyItWouldExit(t *testing.T) {
 	t.Parallel()
 	const backlog = `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 		SELECT 'Order', 'a', 'created', '{}' FROM generate_series(1, 10001)`
+
 	for name, c := range map[string]struct{ settings, sql, remedy string }{
 		"backlog": {"RELAY_MODE=auto", backlog, "RELAY_EXISTING_ROWS=publish"},
 		"tenants": {"RELAY_MODE=polling OUTBOX_TABLES=public.outbox REPLICATION_SLOT= REPLICATION_PUBLICATION=", backlog, "RELAY_EXISTING_ROWS=publish"},
@@ -100,6 +111,7 @@ func TestPausedRelayReportsWhyItWouldExit(t *testing.T) {
 				name, value, _ := strings.Cut(setting, "=")
 				f.Setenv(name, value)
 			}
+
 			f.DB.Exec(t, c.sql)
 			f.Walrelay(t, 0, "pause", "--wait", "0s")
 			b := f.Binary(t)

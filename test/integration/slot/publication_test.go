@@ -45,9 +45,11 @@ func TestInterruptedPublicationIsAGap(t *testing.T) {
 				if c.when == "stopped" {
 					stop(t, f, r)
 				}
+
 				before := f.DB.Text(t, "SELECT pg_current_wal_insert_lsn()")
 				// sql runs as one transaction, so the relay never sees the publication without the table.
 				alterPublication(t, f, sql)
+
 				switch c.when {
 				case "running":
 					r.Await(t, "WAL gap closed")
@@ -55,6 +57,7 @@ func TestInterruptedPublicationIsAGap(t *testing.T) {
 					// The shutdown confirms an LSN past the event that the stream omitted.
 					stop(t, f, r)
 				}
+
 				f.DB.Exec(t, insert(3))
 				if c.when != "running" {
 					r = streaming(t, f)
@@ -88,6 +91,7 @@ func TestInterruptedPublicationWithoutStateTable(t *testing.T) {
 	r := streaming(t, f)
 	f.DB.Exec(t, insert(1))
 	expect(t, f, "1")
+
 	alterPublication(t, f, "ALTER PUBLICATION {p} DROP TABLE outbox;"+insert(2)+"ALTER PUBLICATION {p} ADD TABLE outbox")
 	f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE database = current_database()")
 	r.Await(t, "WAL gap")
@@ -101,6 +105,7 @@ func TestRedefinedPublicationIsNoGap(t *testing.T) {
 		sql   string
 		warns bool
 	}
+
 	changes := []change{
 		{"ALTER PUBLICATION {p} SET (publish = 'insert, update')", true},
 		{"ALTER PUBLICATION {p} SET (publish = 'insert')", true},
@@ -115,6 +120,7 @@ func TestRedefinedPublicationIsNoGap(t *testing.T) {
 			change{"ALTER PUBLICATION {p} SET TABLE outbox WHERE (aggregate_type <> 'internal')", false},
 			change{"ALTER PUBLICATION {p} SET TABLES IN SCHEMA public", true})
 	}
+
 	stop(t, f, streaming(t, f))
 	for _, c := range changes {
 		alterPublication(t, f, c.sql)
@@ -156,11 +162,13 @@ func TestRecreatedTableIsReported(t *testing.T) {
 			f.DB.Exec(t, insert(1))
 			expect(t, f, "1")
 			f.Confirmed(t)
+
 			stop(t, f, r)
 			f.DB.Exec(t, "CREATE TABLE fresh (LIKE outbox INCLUDING ALL); DROP TABLE outbox; ALTER TABLE fresh RENAME TO outbox;"+insert(2))
 			if up := fixture.Program(t, fixture.Build(t), f.Environ(), "migrate", "up"); up.Code(t) != 0 {
 				t.Fatal(up.Log())
 			}
+
 			f.DB.Exec(t, insert(3))
 			r = streaming(t, f)
 			expect(t, f, c.want)
@@ -177,6 +185,7 @@ func TestReplacementTableIsNotRepublished(t *testing.T) {
 	r := streaming(t, f)
 	f.DB.Exec(t, insert(1))
 	expect(t, f, "1")
+
 	stop(t, f, r)
 	f.DB.Exec(t, `INSERT INTO fresh OVERRIDING SYSTEM VALUE SELECT * FROM outbox; ALTER TABLE fresh ALTER id RESTART 100;
 		ALTER TABLE outbox RENAME TO previous; ALTER TABLE fresh RENAME TO outbox;`+insert(2))

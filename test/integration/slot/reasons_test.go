@@ -21,6 +21,7 @@ func TestFallbackCauses(t *testing.T) {
 		t.Cleanup(func() { f.DB.DropRole(t, role) })
 		return role
 	}
+
 	for _, c := range []struct {
 		name, cause string
 		words       []string
@@ -76,25 +77,30 @@ func TestFallbackCauses(t *testing.T) {
 			} else {
 				server = harness.Postgres(t)
 			}
+
 			f := auto(t, fixture.On(server))
 			role := ""
 			if c.inject != nil {
 				role = c.inject(t, f)
 			}
+
 			r := f.Relay(t, func(o *relay.Options) {
 				if role != "" {
 					o.Database = harness.SecureURL(o.Database, role)
 				}
 			}).Ready(t)
 			awaitMode(t, r, "polling")
+
 			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("a"))
 			f.Settled(t)
+
 			// Under load, the initial poll can precede the first attempt to stream.
 			fixture.Await(t, "the relay reports why it polls", func() bool { return strings.Contains(r.Status().Because, c.words[0]) })
 			r.Await(t, "cause="+c.cause)
 			fixture.Await(t, "the fallback metric is set", func() bool { return r.Metric(t, "walrelay_fallback") == 1 })
 			fixture.Contains(t, r.Log(), c.words...)
+
 			timing.Sleep(t.Context(), 2500*time.Millisecond) // two retries, which must not log again
 			if n := strings.Count(r.Log(), "polling instead of following the WAL"); n != 1 {
 				t.Errorf("it was logged %d times", n)
@@ -108,6 +114,7 @@ func TestFallbackCauses(t *testing.T) {
 			if n := strings.Count(r.Log(), "level=WARN"); n > 2 {
 				t.Errorf("%d warnings", n)
 			}
+
 			r.Stop(t)
 			if v := f.Verify(t, w.Committed()); v.Duplicates > 0 {
 				t.Errorf("%d events were published twice", v.Duplicates)
@@ -125,11 +132,13 @@ func TestTableReplacedWhileStreaming(t *testing.T) {
 			f := auto(t)
 			r := f.Relay(t, func(o *relay.Options) { o.Database = f.DB.URL() }).Ready(t) // the relay's grants stay with the old table
 			r.Await(t, "msg=streaming")
+
 			replace := "ALTER TABLE outbox RENAME TO outbox_old; CREATE TABLE outbox (LIKE outbox_old INCLUDING ALL); DROP TABLE outbox_old; "
 			publish := `ALTER PUBLICATION "` + f.Slot + `" SET TABLE outbox`
 			if published {
 				replace += publish
 			}
+
 			f.DB.Exec(t, replace)
 			r.Await(t, "polling instead of following the WAL")
 			log := r.Log()
@@ -140,6 +149,7 @@ func TestTableReplacedWhileStreaming(t *testing.T) {
 				f.DB.Exec(t, publish)
 			}
 			fixture.Await(t, "the relay streams again", func() bool { return strings.Count(r.Log(), "msg=streaming") > 1 })
+
 			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("a"))
 			f.Settled(t)

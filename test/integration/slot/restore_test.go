@@ -17,6 +17,7 @@ func restoreInPlace(t *testing.T, f *fixture.Fixture) {
 	if err != nil {
 		harness.Skip(t, t.Name(), "it needs a pg_dump that supports the server: "+err.Error())
 	}
+
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'lost', 'created', '{}')")
 	psql := exec.CommandContext(t.Context(), "psql", "-X", "-v", "ON_ERROR_STOP=1", f.DB.URL())
 	psql.Stdin = bytes.NewReader(dump)
@@ -35,6 +36,7 @@ func TestDumpRestoredInPlace(t *testing.T) {
 	restoreInPlace(t, f)
 	r = f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	fixture.Commit(t, f.Writer(t), fixture.Order("new"))
 	f.Settled(t)
 	if strings.Contains(r.Log(), "the application deletes rows before they are published)") {
@@ -48,12 +50,14 @@ func TestDumpRestoredInPlaceIfTheApplicationDeletesRows(t *testing.T) {
 	f := auto(t)
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'a', 'created', '{}'); DELETE FROM outbox")
 	r.Await(t, "the application removes rows itself")
 	r.Stop(t)
 	restoreInPlace(t, f)
 	fixture.Commit(t, f.Writer(t), fixture.Order("new"))
 	fixture.Contains(t, strings.Join(strings.Fields(f.Walrelay(t, 1, "doctor")), " "), "permanently loses", "pg_drop_replication_slot")
+
 	dropSlot(t, f)
 	f.Relay(t)
 	f.Settled(t)

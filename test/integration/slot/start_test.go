@@ -18,6 +18,7 @@ func TestStartsFromNothing(t *testing.T) {
 	if got := state(t, f); got != "streaming" {
 		t.Errorf("the stored phase is %s", got)
 	}
+
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"), fixture.Order("b"))
 	f.Settled(t)
@@ -42,6 +43,7 @@ func TestExistingRowsArePublished(t *testing.T) {
 				for range 30 {
 					fixture.Commit(t, w, fixture.Order("1"), fixture.Order("2"), fixture.Order("3"), fixture.Order("4"), fixture.Order("5"))
 				}
+
 				load := f.StartLoad(t, oracle.Load{Rows: 3})
 				r := f.Relay(t).Ready(t)
 				f.Events(t, 600)
@@ -49,6 +51,7 @@ func TestExistingRowsArePublished(t *testing.T) {
 					awaitMode(t, r, "wal")
 					f.Events(t, 900)
 				}
+
 				committed := append(w.Committed(), load.Stop()...)
 				f.Settled(t)
 				r.Stop(t)
@@ -82,6 +85,7 @@ func TestLargeBacklogRequiresDecision(t *testing.T) {
 				awaitMode(t, r, "wal")
 			}
 			f.Settled(t)
+
 			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("a"))
 			f.Events(t, 1)
@@ -109,6 +113,7 @@ func TestExistingRowsOfANarrowTable(t *testing.T) {
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n::text, 'created', '{}' FROM generate_series(1, 3) n`)
 	r := f.Relay(t).Ready(t)
 	f.Settled(t)
+
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Events(t, 1)
@@ -157,6 +162,7 @@ func TestWithoutAState(t *testing.T) {
 	w := f.Writer(t)
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
 	fixture.Contains(t, r.Log(), "cannot change between the WAL and polling", "walrelay migrate up")

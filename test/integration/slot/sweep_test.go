@@ -21,9 +21,11 @@ func TestRowsOutsideTheStream(t *testing.T) {
 			f := auto(t, fixture.Set("RELAY_MODE", mode), fixture.Set("RELAY_SWEEP_INTERVAL", "1s"))
 			r := f.Relay(t).Ready(t)
 			awaitMode(t, r, "wal")
+
 			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("a"))
 			f.Settled(t)
+
 			f.DB.Exec(t, "ALTER TABLE outbox ALTER published_at SET DEFAULT 'epoch'")
 			fixture.Commit(t, w, fixture.Order("b"), fixture.Order("c"))
 			f.DB.Exec(t, "ALTER TABLE outbox ALTER published_at DROP DEFAULT; UPDATE outbox SET published_at = NULL WHERE published_at = 'epoch'")
@@ -50,10 +52,12 @@ func TestUnmarkedByHand(t *testing.T) {
 	f := auto(t, fixture.Set("RELAY_SWEEP_INTERVAL", "1s"))
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) VALUES ('Order', 'quiet', 'created', '{}', now())`)
 	f.Settled(t)
+
 	f.DB.Exec(t, "UPDATE outbox SET published_at = NULL WHERE aggregate_id = 'a'")
 	f.Settled(t)
 	r.Stop(t)
@@ -68,23 +72,28 @@ func TestReconciliationSkipsStreamedRows(t *testing.T) {
 	f := auto(t, fixture.Set("RELAY_SWEEP_INTERVAL", "1s"))
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	kafka := harness.NewProxy(t)
 	r.Stop(t)
 	r = f.Relay(t, f.KafkaThrough(kafka)).Ready(t)
 	awaitMode(t, r, "wal")
+
 	open := beginLongTx(t, f, 1)[0] // a low id that commits late
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
+
 	kafka.Pause()
 	for range 20 {
 		fixture.Commit(t, w, fixture.Order("b"), fixture.Order("c"))
 	}
+
 	rows := open.commit(t)
 	fixture.Await(t, "the sweep has seen the rows twice", func() bool {
 		return f.DB.Text(t,
 			"SELECT count(*) FROM pg_stat_activity WHERE application_name = 'walrelay' AND datname = current_database() AND query ~ 'walrelay:fence'") != "0"
 	})
+
 	timing.Sleep(t.Context(), 2500*time.Millisecond) // covers two more scans
 	kafka.Resume()
 	f.Settled(t)
@@ -106,9 +115,11 @@ func TestKafkaOutageExceedsWALLimit(t *testing.T) {
 	kafka := harness.NewProxy(t)
 	r := f.Relay(t, f.KafkaThrough(kafka)).Ready(t)
 	awaitMode(t, r, "wal")
+
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
+
 	kafka.Pause()
 	load := f.StartLoad(t, oracle.Load{Rows: 20, Until: 2000})
 	fill(t, f, 90)
@@ -117,11 +128,13 @@ func TestKafkaOutageExceedsWALLimit(t *testing.T) {
 		t.Errorf("the stored phase is %s", state(t, f))
 	}
 	fixture.Contains(t, r.Log(), "cause=retained_wal", "REPLICATION_MAX_RETAINED_WAL")
+
 	fill(t, f, 10)
 	timing.Sleep(t.Context(), 2500*time.Millisecond)
 	if n := f.DB.Text(t, "SELECT count(*) FROM pg_replication_slots"); n != "0" {
 		t.Error("a slot was created although there is a backlog")
 	}
+
 	kafka.Resume()
 	awaitMode(t, r, "wal")
 	committed := append(w.Committed(), load.Stop()...)
@@ -139,13 +152,16 @@ func TestWALOnlyAlerts(t *testing.T) {
 	kafka := harness.NewProxy(t)
 	r := f.Relay(t, f.KafkaThrough(kafka)).Ready(t)
 	awaitMode(t, r, "wal")
+
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
+
 	kafka.Pause()
 	fixture.Commit(t, w, fixture.Order("a"))
 	fill(t, f, 90)
 	r.Await(t, "the database's disk is at risk")
+
 	kafka.Resume()
 	f.Settled(t)
 	r.Stop(t)
@@ -168,6 +184,7 @@ func TestWarnsIfApplicationDeletesRows(t *testing.T) {
 	f := auto(t)
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	for range 5 {
 		f.DB.Exec(t,
 			`BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'a', 'created', '{}'); DELETE FROM outbox; COMMIT`)
@@ -176,6 +193,7 @@ func TestWarnsIfApplicationDeletesRows(t *testing.T) {
 	fixture.Await(t, "it was logged", func() bool {
 		return r.Metric(t, "walrelay_rows_removed_total") == 5 && strings.Contains(r.Log(), "the application removes rows itself")
 	})
+
 	dropSlot(t, f)
 	fixture.Await(t, "a second slot is created", func() bool { return strings.Count(r.Log(), "slot created") >= 2 })
 	awaitMode(t, r, "wal")

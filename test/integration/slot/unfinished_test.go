@@ -17,6 +17,7 @@ func TestKillWhileTheSlotIsCreated(t *testing.T) {
 			if _, err := job.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()"); err != nil {
 				t.Fatal(err)
 			}
+
 			killed := f.Binary(t)
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1",
 				"SELECT count(*) FROM pg_replication_slots s JOIN pg_stat_activity a ON a.pid = s.active_pid "+
@@ -39,11 +40,13 @@ func TestKillWhileTheSlotIsCreated(t *testing.T) {
 				t.Fatal(err)
 			}
 			awaitMode(t, r, "wal")
+
 			fixture.Commit(t, w, fixture.Order("1"))
 			f.Events(t, 2)
 			if got := fmt.Sprint(f.Doctor(t)); strings.Contains(got, "still being created") {
 				t.Errorf("doctor takes the slot for unfinished: %s", got)
 			}
+
 			r.Stop(t)
 			if n := len(f.ReadAll(t)); n != 2 {
 				t.Errorf("Kafka has %d records, want 2", n)

@@ -35,9 +35,11 @@ func TestSlowScanDoesNotBlockStreaming(t *testing.T) {
 		CREATE FUNCTION slow(a status, b status) RETURNS boolean STABLE LANGUAGE plpgsql AS
 		  $$BEGIN IF a::text = 'SLOW' THEN PERFORM pg_sleep(3600); END IF; RETURN a::text = b::text; END$$;
 		CREATE OPERATOR pg_catalog.= (LEFTARG = status, RIGHTARG = status, FUNCTION = slow)`)
+
 	b := f.Binary(t).Ready(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
 		"t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'")
+
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
@@ -60,10 +62,12 @@ func TestResetRowsOfHOTLayout(t *testing.T) {
 			if mode == "polling" { // shortens its cycle over old ids
 				f.DB.Exec(t, "DELETE FROM outbox WHERE id BETWEEN 20 AND 119000")
 			}
+
 			r := f.Relay(t).Ready(t)
 			awaitMode(t, r, mode)
 			fixture.Commit(t, f.Writer(t), fixture.Order("a"))
 			f.Events(t, 1)
+
 			f.DB.Exec(t, "UPDATE outbox SET published_at = NULL WHERE id IN (10, 119990)")
 			var got []string
 			for _, record := range f.Events(t, 3)[1:] {
@@ -86,12 +90,14 @@ func TestPollingHOTLayoutWithLateCommit(t *testing.T) {
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
+
 	open := beginLongTx(t, f, 1)[0]
 	f.DB.Exec(t, "SELECT setval('outbox_id_seq', 1000000)")
 	for range 4 {
 		fixture.Commit(t, w, fixture.Order("a"))
 		f.Settled(t)
 	}
+
 	late := open.commit(t)
 	fixture.Commit(t, w, fixture.Order("long0"))
 	f.Settled(t)
@@ -103,10 +109,12 @@ func TestPollingHOTLayoutWithLateCommit(t *testing.T) {
 func TestPollingHOTLayoutFollowsTheSequence(t *testing.T) {
 	t.Parallel()
 	f := auto(t, fixture.HOT(), fixture.Set("RELAY_MODE", "polling"))
+
 	// The ids are so sparse that rechecking old ranges would take many minutes.
 	f.DB.Exec(t, `INSERT INTO outbox (id, aggregate_type, aggregate_id, event_type, published_at) OVERRIDING SYSTEM VALUE
 		SELECT n * 10000, 'Order', 'old', 'created', now() FROM generate_series(1, 300) n`)
 	r := f.Relay(t).Ready(t)
+
 	w := f.Writer(t)
 	for _, next := range []string{"2500001", "2000001"} {
 		f.DB.Exec(t, "ALTER TABLE outbox ALTER id RESTART "+next)
@@ -127,6 +135,7 @@ func TestHOTLayoutWithFallbackRetentionAndDoctor(t *testing.T) {
 	if !slices.ContainsFunc(f.Doctor(t), func(c fixture.Finding) bool { return c.Status == "ok" && strings.Contains(c.Text, "HOT layout") }) {
 		t.Error("doctor does not recognise the layout")
 	}
+
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox")
@@ -134,10 +143,12 @@ func TestHOTLayoutWithFallbackRetentionAndDoctor(t *testing.T) {
 	f.Setenv("RELAY_MODE", "auto")
 	r = f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
+
 	load := f.StartLoad(t, oracle.Load{Rows: 5, Until: 2000})
 	f.Events(t, 1)
 	dropSlot(t, f)
 	r.Await(t, "WAL gap closed")
+
 	committed := load.Stop()
 	f.Settled(t)
 	r.Stop(t)

@@ -19,13 +19,16 @@ func TestAddedColumnsReachWaitingDeadLetters(t *testing.T) {
 		o.exec("DELETE FROM outbox WHERE payload = '1'",
 			`ALTER TABLE outbox ADD tenant text DEFAULT 'acme', ADD headers jsonb DEFAULT '{"v": "1"}', ADD created_at timestamptz NOT NULL DEFAULT now()`,
 			"UPDATE outbox SET tenant = CASE payload WHEN '2' THEN 'other' END; ALTER TABLE outbox ALTER tenant SET DEFAULT 'new'")
+
 		o.Setenv("ROUTER_HEADERS", "tenant")
 		o.Relay(t).Ready(t)
 		o.exec(insert("a", 4), "ALTER TABLE outbox ALTER tenant DROP DEFAULT", insert("a", 5))
 		o.awaitDeadLetters("1 2 3 4 5")
+
 		o.exec("DELETE FROM outbox WHERE payload = '5'")
 		fixture.Contains(t, o.run("dead-letter", "show", "1"), "acme")
 		o.run("resume", "--topic", o.topic())
+
 		var tenants []string
 		for _, record := range o.expect("1 2 3 4 5") {
 			tenants = append(tenants, header(record, "tenant"))
@@ -33,6 +36,7 @@ func TestAddedColumnsReachWaitingDeadLetters(t *testing.T) {
 				t.Errorf("event %s has the headers %s", record.Value, record.Headers)
 			}
 		}
+
 		if got := strings.Join(tenants, ","); got != "acme,other,,new," {
 			t.Errorf("the tenants are %q", got)
 		}
@@ -45,10 +49,12 @@ func TestKeyStaysBlockedIfAnAddedColumnChangesIt(t *testing.T) {
 		o.Relay(t).Ready(t)
 		o.exec(poison("a", 1))
 		o.awaitDeadLetters("1")
+
 		o.exec("ALTER TABLE outbox ADD partition_key text DEFAULT 'k'", insert("a", 2))
 		o.awaitDeadLetters("1 2")
 		o.exec("UPDATE outbox_dead_letter SET topic = NULL")
 		o.run("dead-letter", "retry")
+
 		for _, record := range o.expect("1 2") {
 			if string(record.Key) != "k" {
 				t.Errorf("event %s has the key %q", record.Value, record.Key)
@@ -69,6 +75,7 @@ func TestColumnAddedWhileTheRelayIsPausedOrAStandby(t *testing.T) {
 		t.Errorf("after the pause, the header is %q", got)
 	}
 	o.Relay(t).Await(t, "standby")
+
 	o.run("pause")
 	o.exec(insert("a", 2), "ALTER TABLE outbox ADD partition_key text DEFAULT 'k'")
 	leader.Stop(t)
@@ -90,12 +97,14 @@ func TestAddedEventIDReachesWaitingDeadLetters(t *testing.T) {
 		o.Relay(t).Ready(t)
 		o.exec(insert("a", 4))
 		o.awaitDeadLetters("1 2 3 4")
+
 		o.exec("UPDATE outbox_dead_letter SET topic = NULL")
 		o.run("dead-letter", "retry")
 		var ids []string
 		for _, record := range o.expect("1 2 3 4") {
 			ids = append(ids, header(record, "event_id"))
 		}
+
 		want := o.DB.Text(t, "SELECT string_agg(event_id::text, ' ' ORDER BY id) FROM outbox")
 		if len(ids[0]) != len(ids[1]) || strings.Join(ids[1:], " ") != want {
 			t.Errorf("the event ids are %v, want a UUID and %s", ids, want)
@@ -118,6 +127,7 @@ func TestCheckpointSurvivesANewSecondaryKey(t *testing.T) {
 				commit := o.lock("SELECT FROM outbox")
 				first := o.Binary(t)
 				o.expect("1")
+
 				first.Kill(t)
 				commit(c.change)
 				o.Setenv("OUTBOX_COLUMN_EVENT_ID", c.eventID)

@@ -25,10 +25,12 @@ func TestServiceReplacesAnEnumOfWaitingDeadLetters(t *testing.T) {
 			if release == "current" {
 				o.exec("ALTER TABLE outbox_dead_letter ALTER status TYPE state USING status::state")
 			}
+
 			o.Grant(t)
 			start := func() *fixture.Binary {
 				return fixture.Program(t, program, append(o.Environ(), "DATABASE_URL="+o.role), "run").Ready(t)
 			}
+
 			deadLetter := func(n string) {
 				o.exec("INSERT INTO outbox (payload, status, topic) VALUES ('" + n + "', 'NEW', 'not a topic')")
 				o.await(n, "SELECT count(*) FROM outbox_dead_letter WHERE status::text = 'NEW'")

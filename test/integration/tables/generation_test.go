@@ -63,6 +63,7 @@ func TestRestartedIDsBetweenSessions(t *testing.T) {
 	commit := o.lock("SELECT FROM outbox")
 	o.Binary(t)
 	o.expect("1")
+
 	commit(truncate + insert("a", 2) + "SELECT pg_terminate_backend(active_pid, 10000) FROM pg_replication_slots WHERE database = current_database();")
 	o.expect("1 2")
 	o.awaitSettled()
@@ -74,6 +75,7 @@ func TestRestartedIDsDoNotCompleteAnOlderDeadLetter(t *testing.T) {
 		r := o.Binary(t).Ready(t)
 		o.exec(poison("a", 1))
 		o.awaitDeadLetters("1")
+
 		o.exec(truncate, insert("b", 2))
 		o.expect("2")
 		r.Stop(t)
@@ -92,6 +94,7 @@ func TestRestartedIDsSurviveDiscardOfAnOlderDeadLetter(t *testing.T) {
 	r := o.Binary(t)
 	o.awaitDeadLetters("1")
 	fixture.Contains(t, o.run("dead-letter", "show", "1"), "not a topic")
+
 	o.exec(truncate, insert("b", 2))
 	o.awaitSettled()
 	r.Stop(t)
@@ -127,6 +130,7 @@ func TestRestartedIDsKeepExactlyOnceAcrossACrash(t *testing.T) {
 		commit := o.lock("SELECT FROM outbox")
 		r = o.Binary(t)
 		o.expect("1 2")
+
 		r.Kill(t)
 		commit("")
 		o.Binary(t)

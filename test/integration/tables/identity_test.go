@@ -31,14 +31,17 @@ func TestDeadLettersSurviveRestartedIDs(t *testing.T) {
 					r = o.Relay(t).Ready(t)
 					o.awaitDeadLetters("")
 				}
+
 				o.exec(poison("a", 1))
 				o.awaitDeadLetters("1")
 				retry()
 				o.exec(truncate, poison("b", 2))
 				o.awaitDeadLetters("2")
+
 				o.exec(truncate, insert("b", 3))
 				o.awaitDeadLetters("2 3")
 				fixture.Contains(t, o.run("dead-letter", "list"), "2 rows")
+
 				retry()
 				o.exec(truncate, insert("b", 4))
 				for _, record := range o.expect("1 2 3 4") {
@@ -68,6 +71,7 @@ func TestPollingDoesNotSettleANewRowForAPublishedOne(t *testing.T) {
 		commit := o.lock("SELECT FROM outbox")
 		r := o.Relay(t)
 		o.expect("1")
+
 		commit(truncate + insert("a", 2) + insert("a", 3))
 		o.expect("1 2 3")
 		if columns == serialID {
@@ -94,6 +98,7 @@ func TestRetriedDeadLetterKeepsItsContentType(t *testing.T) {
 	o.exec(insert("a", 1), poison("a", 2))
 	o.Relay(t)
 	o.awaitDeadLetters("2")
+
 	o.exec("UPDATE outbox_dead_letter SET topic = NULL")
 	o.run("dead-letter", "retry")
 	for _, record := range o.expect("1 2") {

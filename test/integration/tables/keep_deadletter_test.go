@@ -53,6 +53,7 @@ func TestReleaseWaitsForASynchronousStandby(t *testing.T) {
 			o.command(0, "pause", "--topic", o.topic)
 			o.exec(insertRange("a", valid, 1, 2))
 			o.awaitDeadLetters("1 paused, 2 paused")
+
 			o.exec("CREATE TABLE commits (level text)",
 				`CREATE FUNCTION record_commit() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS
 				 $$BEGIN INSERT INTO public.commits VALUES (current_setting('synchronous_commit')); RETURN NULL; END$$`,
@@ -75,6 +76,7 @@ func TestRecoveryFromALostRelease(t *testing.T) {
 			o.command(0, "pause", "--topic", o.topic)
 			o.exec(insertRange("a", valid, 1, 2))
 			o.awaitDeadLetters("1 paused, 2 paused")
+
 			o.command(0, "resume", "--topic", o.topic)
 			o.awaitDeadLetters("")
 			o.exec(insertRange("b", valid, 3, 3))
@@ -106,6 +108,7 @@ func TestHaltsWithoutOptIn(t *testing.T) {
 	o.Setenv("RELAY_KEEP_DEAD_LETTERS", "false")
 	o.exec(insertRange("a", valid, 1, 1), insertRange("a", invalidTopic, 2, 2), insertRange("a", valid, 3, 3))
 	fixture.Contains(t, o.command(1, "run"), "delete its row")
+
 	o.exec("DELETE FROM outbox WHERE payload = '2'", insertRange("a", invalidTopic, 4, 4))
 	output := o.command(1, "run")
 	fixture.Contains(t, output, "skipping rows of the initial snapshot")

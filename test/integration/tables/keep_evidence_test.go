@@ -61,6 +61,7 @@ func TestSlotRecoverOnCompactedTopic(t *testing.T) {
 	if _, err := admin.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "cleanup.policy", Value: &compact}}, o.topic); err != nil {
 		t.Fatal(err)
 	}
+
 	var report string
 	fixture.Await(t, "the policy applies", func() bool {
 		command := fixture.Command(t, o.Environ(), "slot", "recover")

@@ -36,6 +36,7 @@ func TestSlotRecover(t *testing.T) {
 		o.command(0, "slot", "drop", "--yes") // before the list is published
 		o.exec(insertRange("a", valid, 2503, 2503))
 		fixture.Contains(t, o.command(0, "slot", "recover", "--yes"), "publishes 2502 rows")
+
 		o.exec(insertRange("a", valid, 2504, 2504))
 		relay := o.stream()
 		o.expect(sequence(1, 2504)...)
@@ -72,6 +73,7 @@ func TestUndecidedRows(t *testing.T) {
 			if _, err := admin.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.bytes", Value: &retention}}, o.topic); err != nil {
 				t.Fatal(err)
 			}
+
 			o.exec("DELETE FROM outbox WHERE payload = '1'", insertRange("a", valid, 2, 2))
 			o.command(1, "run")
 			o.exec("BEGIN; SAVEPOINT s; " + insertRange("a", valid, 3, 3) + " COMMIT")
@@ -80,6 +82,7 @@ func TestUndecidedRows(t *testing.T) {
 				return command.Code(t) == 1 && strings.Contains(command.Log(), "2 expired: the retention")
 			})
 			fixture.Contains(t, o.command(1, "slot", "recover", "--yes"), "--undecided publish")
+
 			o.command(0, "slot", "recover", "--yes", "--undecided", action)
 			o.stream()
 			o.exec(insertRange("a", valid, 4, 4))
@@ -117,6 +120,7 @@ func TestSlotRecoverKeepsDeadLetters(t *testing.T) {
 	o.command(0, "slot", "drop", "--yes")
 	o.exec(insertRange("c", invalidTopic, 9, 9), insertRange("b", valid, 2, 2))
 	fixture.Contains(t, o.command(0, "slot", "recover", "--yes", "--undecided", "publish"), "publishes 2 rows")
+
 	o.stream()
 	o.expect(1, 2)
 	o.awaitDeadLetters("8 poison, 9 poison")
@@ -130,6 +134,7 @@ func TestSlotRecoverWithShards(t *testing.T) {
 	relay := o.stream()
 	o.await("2", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
 	o.await("2", "SELECT count(*) FROM walrelay_state WHERE shard = "+staterow.Phase+" AND phase = 'streaming'")
+
 	o.exec(insertRange("a", valid, 1, 1))
 	o.expect(1)
 	relay.Stop(t)
@@ -138,6 +143,7 @@ func TestSlotRecoverWithShards(t *testing.T) {
 	report := o.command(0, "slot", "recover", "--yes", "--undecided", "publish")
 	fixture.Contains(t, report, "shard 1of2 is recovered")
 	fixture.Contains(t, report, "shard 2of2: there is no gap")
+
 	o.stream()
 	fixture.Await(t, "every row is on Kafka", func() bool { return fixture.Command(t, o.Environ(), "audit").Code(t) == 0 })
 	fixture.Contains(t, o.command(0, "audit"), " 0  duplicated")

@@ -16,6 +16,7 @@ func TestPublishedRowsDoNotCountAsPending(t *testing.T) {
 			relay := o.stream()
 			o.exec(insertRange("a", valid, 1, 5))
 			o.expect(1, 2, 3, 4, 5)
+
 			o.exec(insertRange("a", "'"+o.Service+".missing'", 6, 7))
 			fixture.Await(t, "the two rows of the missing topic are pending", func() bool {
 				pending := relay.Status(t).Pending

@@ -44,6 +44,7 @@ func newKeptOutbox(t *testing.T, delivery, id string) *keptOutbox {
 	} {
 		f.Setenv(name, value)
 	}
+
 	o := &keptOutbox{Fixture: f, t: t, delivery: delivery, topic: f.Service + ".order.created"}
 	// Audit ignores the last minute.
 	o.exec("CREATE TABLE outbox (id " + id + `, aggregate_type text DEFAULT 'Order', aggregate_id text, event_type text DEFAULT 'OrderCreated',
@@ -116,6 +117,7 @@ func (o *keptOutbox) expect(want ...int) {
 	records, err := o.consumer.Until(fixture.Within(o.t, fixture.Limit), func(all []*kgo.Record) bool {
 		return slices.ContainsFunc(all, func(r *kgo.Record) bool { return string(r.Value) == last })
 	})
+
 	for i, r := range records[:min(len(records), len(want))] {
 		if string(r.Value) != strconv.Itoa(want[i]) {
 			o.t.Fatalf("record %d is %s, want %d", i, r.Value, want[i])

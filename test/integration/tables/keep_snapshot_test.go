@@ -24,12 +24,14 @@ func TestSnapshotSurvivesCrashes(t *testing.T) {
 	each(t, func(t *testing.T, o *keptOutbox) {
 		o.Setenv("POLLING_BATCH_ROWS", "700")
 		o.exec(insertRange("a", valid, 1, 4500))
+
 		// The initial snapshot stores the ids of the rows to publish in walrelay_state, in chunks.
 		// Crash after the slot is created, before the ids commit.
 		o.crashAt("INSERT", "new.shard = "+staterow.SecondChunk)
 		// These rows are in both the next snapshot and the slot.
 		o.exec(insertRange("a", valid, 4501, 4510))
 		o.exec(insertRange("a", valid, 4511, 4511) + "DELETE FROM outbox WHERE payload = '4511'")
+
 		// Crash after Kafka has the first batch of the second chunk, before that progress is stored.
 		o.crashAt("UPDATE", "new.shard = "+staterow.SecondChunk)
 		o.exec(insertRange("a", valid, 4512, 4520))

@@ -15,6 +15,7 @@ func TestRemedyForTheMarkColumnBeforeTheFirstRelay(t *testing.T) {
 	const skip = "RELAY_EXISTING_ROWS=skip"
 	containsWords(t, o.command(1, "migrate", "up"), "run walrelay migrate mark", skip)
 	containsWords(t, o.command(0, "migrate", "mark"), skip)
+
 	o.set(skip)
 	o.stream()
 	o.insert(1, 1)
@@ -45,6 +46,7 @@ func TestSettingsThatIgnoreOwnMarksAreRefused(t *testing.T) {
 		containsWords(t, o.command(1, "doctor"), c.advice)
 		containsWords(t, o.expectExitCode(1, o.startRelay()), c.advice)
 	}
+
 	for i, settings := range [][]string{
 		{"OUTBOX_PENDING=status=NEW,published_at", ours},
 		{"OUTBOX_PENDING="},
@@ -115,6 +117,7 @@ func TestStoredSelectionAcrossAnUpgradeAndARollback(t *testing.T) {
 	released := func() *fixture.Binary {
 		return fixture.Program(t, fixture.Release(t, "616fde41"), append(o.Environ(), "DATABASE_URL="+o.role), "run")
 	}
+
 	const stored = "SELECT concat_ws(' ', snapshot::json->>'pending', snapshot::json->>'mark_column') FROM walrelay_state WHERE shard = " + staterow.Settings
 	o.expectEvents(released().Ready(t), []int{1})
 	o.await("", stored)
@@ -138,12 +141,14 @@ func TestNewColumnsKeepTheOrderOfWaitingRows(t *testing.T) {
 	o.insert(-3, -1)
 	o.insert(1, 1)
 	o.exec("DELETE FROM outbox WHERE payload < '0'")
+
 	fixture.Await(t, "a later row precedes the first in the table", func() bool {
 		o.exec("DELETE FROM outbox WHERE payload = '2'")
 		o.exec("VACUUM (INDEX_CLEANUP ON) outbox")
 		o.insert(2, 2)
 		return o.DB.Text(t, "SELECT payload FROM outbox ORDER BY ctid LIMIT 1") == "2"
 	})
+
 	output := o.command(0, "migrate", "mark")
 	containsWords(t, output, "created_at")
 	o.adopt(output)
@@ -161,6 +166,7 @@ func TestUnreadableStateGetsTheCautiousAdvice(t *testing.T) {
 	doctor := fixture.Command(t, append(slices.Clone(asRelay), "RELAY_MODE=polling"), "doctor")
 	doctor.Code(t)
 	containsWords(t, doctor.Log(), "may have the only copy")
+
 	output := o.expectExitCode(0, fixture.Command(t, asRelay, "slot", "drop", "--yes"))
 	containsWords(t, output, "may be LOST")
 	lacks(t, output, "no event is lost")

@@ -34,6 +34,7 @@ func TestDroppedMarkColumnIsRestoredWithoutResending(t *testing.T) {
 			o.set("RELAY_AFTER_PUBLISH=keep", "RELAY_MODE=wal", "RELAY_KEEP_DEAD_LETTERS=true", "OUTBOX_RETENTION=0")
 			relay = o.stream()
 			o.expect(1, 2, 3)
+
 			output := o.command(0, "migrate", "mark")
 			lacks(t, output, resendsAll)
 			o.adopt(output)

@@ -34,6 +34,7 @@ func TestRelayContinuesThroughTheMigration(t *testing.T) {
 			o.insert(1, 3)
 			o.expect(1, 2, 3)
 			containsWords(t, o.command(0, "doctor"), "todo keep", "todo row order", "todo publication")
+
 			files := o.DB.Text(t, filenodesSQL)
 			publication := o.DB.Text(t, publicationSQL)
 			output := o.command(0, "migrate", "mark")
@@ -42,6 +43,7 @@ func TestRelayContinuesThroughTheMigration(t *testing.T) {
 				t.Errorf("the warning does not precede the change:\n%s", output)
 			}
 			o.await(publication, publicationSQL)
+
 			o.exec(narrowing.FindString(output))
 			o.insert(4, 6)
 			records := o.expect(sequence(1, 6)...)
@@ -110,6 +112,7 @@ func TestBacklogStaysPending(t *testing.T) {
 	o.exec("INSERT INTO outbox (aggregate_id, topic, payload) VALUES ('b', 'not a topic', '3')")
 	o.adopt(o.command(0, "migrate", "mark"))
 	o.await("0", "SELECT count(published_at) FROM outbox")
+
 	o.leaveKeep()
 	o.exec("UPDATE outbox_dead_letter SET topic = NULL")
 	o.command(0, "dead-letter", "retry")
@@ -124,6 +127,7 @@ func TestCompletesAnInterruptedMigrationOfTheLastRelease(t *testing.T) {
 		ALTER TABLE outbox ALTER walrelay_staged DROP DEFAULT, ALTER walrelay_order DROP DEFAULT, ALTER walrelay_order ADD GENERATED ALWAYS AS IDENTITY`)
 	o.adopt(o.command(0, "migrate", "mark"))
 	o.await("0", "SELECT count(*) FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'walrelay_staged'")
+
 	o.insert(3, 4)
 	o.leaveKeep()
 	o.expect(1, 2, 3, 4)
@@ -171,6 +175,7 @@ func TestWritersPassAWaitingMigration(t *testing.T) {
 	if _, err := open.Exec(t.Context(), "BEGIN; SELECT FROM outbox"); err != nil {
 		t.Fatal(err)
 	}
+
 	command := o.start("migrate", "mark")
 	o.logs(command, "retrying")
 	o.insert(1, 1)
@@ -178,6 +183,7 @@ func TestWritersPassAWaitingMigration(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.expectExitCode(0, command)
+
 	id := o.DB.Text(t, "SELECT id FROM outbox")
 	partition := o.DB.Text(t, "DELETE FROM outbox RETURNING tableoid::regclass")
 	o.exec("BEGIN; SET LOCAL ROLE pg_monitor; INSERT INTO " + partition + " (id) VALUES ('" + id + "'); INSERT INTO outbox DEFAULT VALUES; COMMIT")
@@ -190,10 +196,12 @@ func TestRebuildsAnInterruptedIndex(t *testing.T) {
 	if _, err := snapshot.Exec(t.Context(), "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1"); err != nil {
 		t.Fatal(err)
 	}
+
 	command := o.start("migrate", "mark")
 	o.await("t", "SELECT bool_or(pg_terminate_backend(pid)) IS TRUE FROM pg_stat_progress_create_index "+
 		"WHERE datname = current_database() AND phase = 'waiting for old snapshots'")
 	o.expectExitCode(1, command)
+
 	first := o.start("migrate", "mark")
 	o.logs(first, "index the pending rows")
 	second := o.start("migrate", "mark")
@@ -211,12 +219,14 @@ func TestPrintedSQLPreparesAnyDatabase(t *testing.T) {
 	if _, err := exec.LookPath("psql"); err != nil {
 		harness.Skip(t, t.Name(), "psql is not on the PATH")
 	}
+
 	o := newMarkOutbox(t, uuidColumn, "; CREATE PUBLICATION events FOR ALL TABLES", "OUTBOX_COLUMN_PUBLISHED_AT=-")
 	o.stream()
 	lines := slices.DeleteFunc(strings.Split(o.command(0, "migrate", "mark", "--print"), "\n"), func(line string) bool { return strings.HasPrefix(line, "#") })
 	script := strings.Join(lines, "\n")
 	empty := o.DB.Server.Database(t)
 	empty.Exec(t, "CREATE TABLE outbox ("+uuidColumn+")")
+
 	for url, script := range map[string]string{o.DB.URL(): script, empty.URL(): strings.ReplaceAll(script, o.Role(), "no_such_role")} {
 		psql := exec.CommandContext(fixture.Within(t, fixture.Limit), "psql", "-X", "-v", "ON_ERROR_STOP=1", url)
 		psql.Stdin = strings.NewReader(script)

@@ -51,6 +51,7 @@ func TestDoctorReportsDeletedRows(t *testing.T) {
 	o.insert(1, 100)
 	o.exec("DELETE FROM outbox")
 	o.await("100", "SELECT n_tup_del FROM pg_stat_user_tables WHERE relname = 'outbox'")
+
 	relay := o.stream()
 	containsWords(t, o.command(0, "doctor"), "todo deleted rows", "stop deleting")
 	output := o.command(0, "migrate", "mark")

@@ -26,6 +26,7 @@ func TestMarkBeforeTheCutoverIsRefused(t *testing.T) {
 	const advice = "cut over with RELAY_AFTER_PUBLISH=keep"
 	containsWords(t, o.command(1, "doctor"), advice)
 	containsWords(t, o.expectExitCode(1, o.startRelay()), advice)
+
 	o.set(hiddenMarks...)
 	o.stream().Stop(t)
 	o.adopt(output)
@@ -71,6 +72,7 @@ func TestReturnToKeepDuringAGap(t *testing.T) {
 	o.insert(1, 2)
 	containsWords(t, o.command(0, "doctor"), "warn paused", "would start, and wait for walrelay resume")
 	o.await("0", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
+
 	o.exec("SELECT pg_replication_slot_advance(current_database(), pg_current_wal_insert_lsn())")
 	relay := o.relay()
 	o.logs(relay, "nothing is published until")
@@ -123,6 +125,7 @@ func TestOldRowsAreMarkedInOnePass(t *testing.T) {
 			o.insert(-rows, -1)
 			o.stream().Stop(t)
 			o.adopt(o.command(0, "migrate", "mark"))
+
 			takeReads := func() int {
 				o.await("0", sessionsSQL) // a session reports its statistics when it ends
 				reads, err := strconv.Atoi(o.DB.Text(t, "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables WHERE relname ~ '^(outbox|part.)$'"))
@@ -132,16 +135,19 @@ func TestOldRowsAreMarkedInOnePass(t *testing.T) {
 				o.exec("SELECT pg_stat_reset()")
 				return reads
 			}
+
 			takeReads()
 			locker := o.DB.Connect(t)
 			if _, err := locker.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()"); err != nil {
 				t.Fatal(err)
 			}
+
 			relay := o.relay()
 			fixture.Await(t, "status shows what the change waits for", func() bool {
 				todo := relay.Status(t).ToDo
 				return len(todo) > 0 && strings.Contains(todo[0].Text, "It waits for running write transactions")
 			})
+
 			drop := o.start("slot", "drop")
 			drop.Code(t) // it has no terminal on which to ask for confirmation
 			containsWords(t, drop.Log(), "cannot be identified", "walrelay slot recover")
@@ -150,6 +156,7 @@ func TestOldRowsAreMarkedInOnePass(t *testing.T) {
 			if _, err := locker.Exec(t.Context(), "ROLLBACK"); err != nil {
 				t.Fatal(err)
 			}
+
 			relay = o.relay()
 			o.await("mark", storedSettingSQL)
 			o.insert(1, 1)

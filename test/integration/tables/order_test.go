@@ -17,6 +17,7 @@ func TestKeyEndsOnNewestEventAfterCrashWithLockedRow(t *testing.T) {
 				commit := o.lock("SELECT FROM outbox WHERE id = 1")
 				relay := o.Binary(t)
 				o.expect("1 2")
+
 				o.exec(insert("a", 3), insert("b", 4))
 				o.await("0", "SELECT count(*) FROM outbox WHERE id = 4 AND published_at IS NULL")
 				relay.Kill(t)
@@ -36,6 +37,7 @@ func TestLockedDeadLetterIsNotRedeliveredAfterNewerEvents(t *testing.T) {
 		r := o.Relay(t).Ready(t)
 		o.exec(insert("a", 1), insert("a", 2))
 		o.awaitDeadLetters("1 2")
+
 		commit := o.lock("SELECT FROM outbox_dead_letter WHERE id = 1")
 		o.run("resume", "--topic", o.topic(), "--wait", "0")
 		r.Await(t, "publishing is blocked")

@@ -233,6 +233,7 @@ func TestDeletedRowKeepsItsRecord(t *testing.T) {
 	o.exec(insert("a", 1)+"DELETE FROM outbox",
 		"ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME aggregate_id TO order_id; ALTER TABLE outbox DROP topic",
 		insertValues("order_id, body", "'a', '2'"))
+
 	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
 	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
 	o.Binary(t).Ready(t)

@@ -23,11 +23,13 @@ func TestReusedIDInCheckpointRecordIsReported(t *testing.T) {
 	t.Parallel()
 	o := newOutbox(t, "polling", serialID, exactlyOnce)
 	o.exec(insert("a", 1))
+
 	// The lock keeps the row in the checkpoint record. An idle relay removes settled rows from it.
 	locker := o.DB.Connect(t)
 	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
 		t.Fatal(err)
 	}
+
 	first := o.Binary(t)
 	o.expect("1")
 	first.Kill(t)
@@ -67,11 +69,13 @@ func TestReusedIDAfterALostConnectionIsPublished(t *testing.T) {
 			if mode == "auto" {
 				fixture.Await(t, "the relay streams", func() bool { return strings.Contains(b.Log(), `"msg":"streaming"`) })
 			}
+
 			b.Pause(t)
 			o.exec(insert("a", 1))
 			commit := o.lock("SELECT FROM outbox")
 			b.Continue(t)
 			o.expect("1")
+
 			o.run("pause", "--topic", "other")
 			o.exec(insert("b", 2))
 			o.await("1", "SELECT count(published_at) FROM outbox")

@@ -14,6 +14,7 @@ func TestRowLevelSecurityWithUnconditionalPolicies(t *testing.T) {
 		for _, table := range []string{"outbox", "outbox_dead_letter", "walrelay_state"} {
 			o.exec(fmt.Sprintf("ALTER TABLE %[1]s ENABLE ROW LEVEL SECURITY; CREATE POLICY relay ON %[1]s TO %[2]s USING (true)", table, role))
 		}
+
 		o.Relay(t).Ready(t)
 		o.exec(insert("a", 1), poison("a", 2))
 		o.awaitDeadLetters("2")

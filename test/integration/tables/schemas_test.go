@@ -30,10 +30,12 @@ func TestRowThatNamesItsTopicNeedsNoAggregate(t *testing.T) {
 			if code, text := migrateUp(t, f); code != 0 {
 				t.Fatal(text)
 			}
+
 			f.Relay(t).Ready(t)
 			f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (topic, aggregate_type, aggregate_id, event_type, payload)
 				VALUES ('%s.reports', NULL, NULL, NULL, '1'), (NULL, 'Order', NULL, 'Placed', '2')`, f.Service))
 			f.Settled(t)
+
 			records := f.ReadAll(t)
 			if len(records) != 1 || string(records[0].Value) != "1" || records[0].Key != nil {
 				t.Fatalf("got %+v, want the first row without a key", records)
@@ -68,15 +70,18 @@ func TestOutboxPartitionedByItsMark(t *testing.T) {
 			f.DB.Exec(t, fmt.Sprintf(`CREATE TABLE outbox (%s, status text NOT NULL DEFAULT 'NEW') PARTITION BY LIST (%s);
 				CREATE TABLE outbox_waiting PARTITION OF outbox FOR VALUES IN (%s); CREATE TABLE outbox_done PARTITION OF outbox DEFAULT;
 				CREATE INDEX ON outbox_waiting (id)`, nullableColumns, c.key, c.waiting))
+
 			_, refusal := migrateUp(t, f)
 			f.DB.Exec(t, regexp.MustCompile(`CREATE [A-Z ]*INDEX.*`).FindString(refusal))
 			if code, text := migrateUp(t, f); code != 0 {
 				t.Fatal(text)
 			}
+
 			write := func(rows string) {
 				f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES "+rows)
 				f.Settled(t)
 			}
+
 			r := f.Relay(t).Ready(t)
 			write(`('Order', 'a', 'Placed', '1'), (NULL, 'b', 'Placed', '0')`)
 			write(`('Order', 'a', 'Placed', '2')`) // follows the moves in the stream
@@ -91,6 +96,7 @@ func TestOutboxPartitionedByItsMark(t *testing.T) {
 			if got := strings.Join(values, " "); got != "1 2 3" {
 				t.Errorf("published: %s", got)
 			}
+
 			letters := f.DB.Text(t, "SELECT count(*) FROM outbox_dead_letter")
 			if counted := r.Metric(t, "walrelay_rows_held_total"); letters != "1" || counted != 1 {
 				t.Errorf("%s dead letters, counted as %v; want 1", letters, counted)

@@ -28,6 +28,7 @@ func newOutbox(t *testing.T, mode, columns string, settings ...string) outbox {
 	if columns == "" {
 		return outbox{fixture.New(t, opts...), t}
 	}
+
 	o := outbox{fixture.New(t, append(opts, fixture.Bare(), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"))...), t}
 	o.exec("CREATE TABLE outbox (" + columns + ", aggregate_type text, aggregate_id text, event_type text, payload jsonb, topic text, published_at timestamptz)")
 	o.run("migrate", "up")

@@ -33,6 +33,7 @@ func TestTablesDroppedWhileTheRelayRuns(t *testing.T) {
 		r := o.Relay(t).Ready(t)
 		o.exec(insert("a", 1))
 		o.awaitDeadLetters("1")
+
 		o.exec(dropTables)
 		r.Await(t, "the dead-letter table was dropped")
 		o.exec(insert("a", 2))
@@ -42,6 +43,7 @@ func TestTablesDroppedWhileTheRelayRuns(t *testing.T) {
 		if n := r.Metric(t, "walrelay_tables_dropped_total"); n != 2 {
 			t.Errorf("%v tables are counted as dropped, want 2", n)
 		}
+
 		o.run("resume", "--topic", o.topic())
 		o.expect("2")
 		o.run("replay", "--from-id", "1")
@@ -58,10 +60,12 @@ func TestStateDroppedWhileASessionStarts(t *testing.T) {
 		o.exec(insert("a", 1))
 		o.expect("1")
 		o.Settled(t)
+
 		dropper := o.DB.Connect(t)
 		if _, err := dropper.Exec(t.Context(), "BEGIN; DROP TABLE walrelay_state"); err != nil {
 			t.Fatal(err)
 		}
+
 		o.exec("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '" + o.Role() + "'")
 		o.await("t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() "+
 			"AND wait_event_type = 'Lock' AND query LIKE '/* walrelay:messages-read%'")
@@ -79,6 +83,7 @@ func TestDroppedStateDoesNotResumeTheRelay(t *testing.T) {
 		o.run("pause", "--wait", "0")
 		r := o.Relay(t)
 		r.Await(t, "paused")
+
 		o.exec(insert("a", 1), "DROP TABLE walrelay_state")
 		r.Await(t, "table created")
 		o.await("1", "SELECT count(paused_at) FROM walrelay_state WHERE NOT pause_asked")
@@ -98,6 +103,7 @@ func TestRelayRunsWithoutTablesThatItCannotRecreate(t *testing.T) {
 		if mode == "wal" {
 			o.Confirmed(t)
 		}
+
 		o.exec(dropTables, insert("a", 2))
 		o.expect("2")
 		fixture.Contains(t, r.Log(), "the dead-letter table was dropped", "rows=1 ", "cannot create")
@@ -109,6 +115,7 @@ func TestTablesDroppedWhileNoRelayRuns(t *testing.T) {
 	o := newOutbox(t, "polling", "", "RELAY_EXISTING_ROWS=skip")
 	o.exec(dropTables, insert("a", 1))
 	r := o.Relay(t)
+
 	// With its state table dropped, the relay must not assume a first start and skip pending rows.
 	fixture.Contains(t, fmt.Sprint(r.Wait(t)), "RELAY_EXISTING_ROWS=skip", "first set RELAY_EXISTING_ROWS=publish")
 	fixture.Contains(t, r.Log(), "if it was dropped", "walrelay audit")
@@ -125,6 +132,7 @@ func TestRecreatingTheStateDoesNotSkipRowsAgain(t *testing.T) {
 		o.Setenv("DATABASE_URL", o.DB.URL()) // the superuser needs no grant on the new tables
 		o.exec(insert("a", 1), "UPDATE outbox SET published_at = now()", dropTables, insert("a", 2))
 		fixture.Contains(t, fmt.Sprint(o.Relay(t).Wait(t)), "migrate up", "RELAY_EXISTING_ROWS=skip")
+
 		for _, args := range [][]string{{"doctor"}, {"migrate", "up"}} {
 			c := fixture.Command(t, o.Environ(), args...)
 			if code := c.Code(t); args[0] == "migrate" && code != 1 {

@@ -50,6 +50,7 @@ func (o outbox) followFix(output string, meanwhile ...func()) {
 	if fix == nil {
 		o.t.Fatalf("no fix in:\n%s", output)
 	}
+
 	o.exec(fix[1])
 	for _, step := range meanwhile {
 		step()
@@ -121,11 +122,13 @@ func TestUUIDsOfAPartitionedTable(t *testing.T) {
 		if out := o.run("migrate", "up"); strings.Contains(out, notUnique) != c.warns {
 			t.Errorf("%+v: migrate up prints:\n%s", c, out)
 		}
+
 		o.exec(version("a", 1), version("a", 2))
 		if f := o.uniqueFinding(); f.Status != "fail" {
 			t.Errorf("%+v: with a shared id, doctor reports %+v", c, f)
 		}
 	}
+
 	o.Grant(t)
 	o.halts(o.Binary(t))
 	o.exec("UPDATE outbox SET published_at = now() WHERE version = 1")
@@ -140,19 +143,23 @@ func TestSharedRowIDHaltsThePollUntilItIsFixed(t *testing.T) {
 		if f := o.uniqueFinding(); f.Status != "warn" {
 			t.Errorf("with an empty table, doctor reports %+v", f)
 		}
+
 		// The update moves the first row after the others. The lock hides the second from a statement that skips locked rows.
 		o.exec(version("a", 1), version("a", 2), version("a", 3), "UPDATE outbox SET topic = NULL WHERE version = 1")
 		commit := o.lock("SELECT FROM outbox WHERE version > 1")
 		if f := o.uniqueFinding(); f.Status != "fail" || !strings.Contains(f.Text, sharedID) {
 			t.Errorf("doctor reports %+v", f)
 		}
+
 		output := o.halts(o.Binary(t))
 		commit("")
 		o.await("0", "SELECT count(published_at) FROM outbox")
+
 		o.followFix(output)
 		if f := o.uniqueFinding(); f.Check != "" {
 			t.Errorf("after the fix, doctor reports %+v", f)
 		}
+
 		o.Relay(t)
 		o.expect("1 2 3")
 		o.exec(version("a", 4), "ALTER TABLE outbox ALTER topic SET DEFAULT 'not a topic'", version("b", 5), version("b", 6))
@@ -173,6 +180,7 @@ func TestRowIDBecomesSharedBeforeItIsMarked(t *testing.T) {
 			b := o.Binary(t)
 			o.expect("1 2")
 			o.await("1", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+
 			commit(version("b", 3))
 			o.followFix(o.halts(b))
 			o.Relay(t)
@@ -187,6 +195,7 @@ func TestUniqueIndexIsDroppedUnderAPollingRelay(t *testing.T) {
 	b := o.Binary(t)
 	o.exec(version("a", 1))
 	o.Settled(t)
+
 	o.exec("ALTER TABLE outbox DROP CONSTRAINT outbox_pkey, ADD PRIMARY KEY (id, version)", version("a", 2))
 	o.Settled(t) // an id may repeat once its earlier row is published
 	o.exec(version("a", 3) + version("a", 4))
@@ -212,6 +221,7 @@ func TestStreamPublishesRowsThatShareAnID(t *testing.T) {
 	o := newOutbox(t, "wal", versionedID)
 	b := o.Binary(t)
 	fixture.Await(t, "the relay streams", func() bool { return strings.Contains(b.Log(), `"msg":"streaming"`) })
+
 	o.exec(version("a", 1) + version("a", 2))
 	o.expect("1 2")
 	o.Settled(t)
@@ -220,6 +230,7 @@ func TestStreamPublishesRowsThatShareAnID(t *testing.T) {
 	if err := json.Unmarshal([]byte(regexp.MustCompile(`.*"ERROR","msg":"`+sharedID+".*").FindString(b.Log())), &entry); err != nil {
 		t.Fatalf("no error was logged:\n%s", b.Log())
 	}
+
 	o.exec(version("a", 3), version("a", 4)) // only the slot has these, and without the new column
 	fixture.Contains(t, entry.Remedy, "if the relay streams, let it catch up")
 	o.followFix(entry.Remedy, func() {
@@ -227,6 +238,7 @@ func TestStreamPublishesRowsThatShareAnID(t *testing.T) {
 		o.Confirmed(t)
 		r.Stop(t)
 	})
+
 	o.Relay(t)
 	o.exec(version("a", 5))
 	o.expect("1 2 3 4 5")
@@ -247,6 +259,7 @@ func TestFixForSharedRowIDsWithRowsInTheSlot(t *testing.T) {
 			o.Settled(t)
 			r.Stop(t)
 		}
+
 		o.Setenv("RELAY_MODE", "wal")
 		o.Relay(t).Await(t, "msg=streaming")
 		o.exec(version("a", 3))

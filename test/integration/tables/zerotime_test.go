@@ -17,11 +17,13 @@ func TestZeroTimeAsPublishedAt(t *testing.T) {
 	insert := func(t *testing.T, f *fixture.Fixture, publishedAt string) {
 		f.DB.Exec(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Order', '1', 'Created', %s)", publishedAt))
 	}
+
 	for name, zero := range map[string]string{"Go": "'0001-01-01 00:00:00+00'", ".NET": "'-infinity'"} {
 		t.Run("streaming "+name, func(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.Set("RELAY_MODE", "wal"))
 			r := f.Relay(t).Ready(t)
+
 			for _, deliberate := range []string{"now()", "'epoch'", "'infinity'", "NULL"} {
 				insert(t, f, deliberate)
 			}
@@ -29,6 +31,7 @@ func TestZeroTimeAsPublishedAt(t *testing.T) {
 			if strings.Contains(r.Log(), warning) {
 				t.Error("the relay has warned of rows that have no zero time")
 			}
+
 			for _, at := range []string{zero, zero, "NULL"} {
 				insert(t, f, at)
 			}
@@ -61,10 +64,12 @@ func TestZeroTimeSearchReadsFewPages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	v, err := o.Describe(t.Context(), conn)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) " +
 		"SELECT 'Order', n, repeat('x', 800), %s FROM generate_series(1, %d) n"
 	f.DB.Exec(t, fmt.Sprintf(insert, "now()", 5000)+"; ANALYZE outbox")
@@ -73,6 +78,7 @@ func TestZeroTimeSearchReadsFewPages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	found, err := o.HasZeroTime(t.Context(), conn, v)
 	var pages int
 	err = errors.Join(err, tx.QueryRow(t.Context(), "SELECT pg_stat_get_xact_blocks_fetched($1)", v.TableOID).Scan(&pages))

@@ -21,10 +21,12 @@ func TestCandidateMustReachEveryBroker(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(cluster.Close)
+
 	brokers := cluster.ListenAddrs()
 	var repaired, refused atomic.Bool
 	f := fixture.New(t)
 	f.Setenv("KAFKA_BROKERS", brokers[0])
+
 	r := f.Relay(t, func(o *relay.Options) {
 		o.Member.Assigned = make(chan struct{})
 		o.KafkaOpts = append(o.KafkaOpts, kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -39,6 +41,7 @@ func TestCandidateMustReachEveryBroker(t *testing.T) {
 	if r.ReachesKafka() {
 		t.Error("a relay that reaches only one of two brokers is a candidate")
 	}
+
 	repaired.Store(true)
 	fixture.Await(t, "the relay is a candidate", r.ReachesKafka)
 	r.Stop(t)

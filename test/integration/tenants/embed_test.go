@@ -23,6 +23,7 @@ func TestEmbeddedRelayWithDefaultOptions(t *testing.T) {
 		o.Replication = test.Replication
 		o.Router = test.Router
 	}).Ready(t)
+
 	publish(t, f)
 	f.Events(t, 2)
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', '1', 'Created', '{}', 'not a topic')")
@@ -39,14 +40,17 @@ func TestMemoryShareLimitsBytesInFlight(t *testing.T) {
 	kafka := harness.NewProxy(t)
 	r := f.Relay(t, f.KafkaThrough(kafka), func(o *relay.Options) { o.MemoryShares = 8 }).Ready(t)
 	fixture.Await(t, "streaming", func() bool { return r.Status().Phase == "streaming" })
+
 	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', '1', 'Created', to_jsonb(repeat('x', 10000))"
 	f.DB.Exec(t, insert)
 	f.Settled(t)
+
 	kafka.Pause()
 	f.DB.Exec(t, insert+" FROM generate_series(1, 300)")
 	var peak int64
 	sample := func() int64 { peak = max(peak, r.Status().InFlightBytes); return peak }
 	fixture.Await(t, "a full window", func() bool { return sample() >= 900<<10 })
+
 	kafka.Resume()
 	fixture.Await(t, "all events", func() bool { sample(); return r.Status().Published == 301 })
 	if peak > 1280<<10 {

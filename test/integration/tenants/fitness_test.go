@@ -61,6 +61,7 @@ func TestStandbyThatWouldIgnoreDeadLettersIsNotReady(t *testing.T) {
 	poison.Topic = "not a topic"
 	fixture.Commit(t, f.Writer(t), poison)
 	f.Settled(t)
+
 	f.Setenv("RELAY_ON_POISON", "halt")
 	standby := f.Relay(t)
 	standby.Await(t, "this standby cannot take over")
@@ -77,6 +78,7 @@ func TestReplicaThatCannotConnectGivesUpItsWork(t *testing.T) {
 	role := f.UseRelayRole(t)
 	lockedOut := f.Binary(t)
 	awaitShares(t, 1, healthy, lockedOut)
+
 	publish(t, f)
 	f.DB.Exec(t, "ALTER ROLE "+role+" NOLOGIN")
 	fixture.Await(t, "the healthy replica runs both shards", func() bool {
@@ -84,6 +86,7 @@ func TestReplicaThatCannotConnectGivesUpItsWork(t *testing.T) {
 			"WHERE usename = '"+role+"' AND locktype = 'advisory' AND classid::bigint >> 16 = x'7772'::int") // its session
 		return len(activeRelay.FindAllString(healthy.Metrics(t), -1)) == 2
 	})
+
 	publish(t, f)
 	awaitLog(t, lockedOut, "this standby cannot take over")
 	f.Verify(t, f.Rows(t))

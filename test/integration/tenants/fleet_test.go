@@ -71,6 +71,7 @@ func TestFleetPausesAndResumes(t *testing.T) {
 	if got := ts.DB.Text(t, requests+" WHERE paused_at IS NOT NULL AND NOT pause_asked"); got != "3" {
 		t.Errorf("pause returned when %s of 3 tables had applied it", got)
 	}
+
 	ts.DB.Exec(t, insertInto("t_b"))
 	run(t, ts.env, "pause --status", 0, "1, in the outbox", "3 of 3 tables paused")
 	run(t, ts.env, "resume", 0, "resumed 3 tables, 0 not paused")
@@ -81,6 +82,7 @@ func TestFleetPausesAndResumes(t *testing.T) {
 	run(t, ts.env, "pause --topic "+topic, 0, "paused in 3 tables")
 	ts.DB.Exec(t, insertInto("t_b"))
 	ts.await(t, "1", "SELECT count(*) FROM t_b.outbox_dead_letter")
+
 	run(t, ts.env, "dead-letter list", 0, "Pipeline t_b.outbox", "walrelay --pipeline t_b.outbox dead-letter show", "1 dead-lettered row in 1 of 3 tables")
 	wantJSONLines(t, commandOutput(t, ts.env, "dead-letter list --json", 0), "reason", "t_b.outbox=paused")
 	run(t, ts.env, "dead-letter retry", 2, "add --pipeline SCHEMA.TABLE")
@@ -92,10 +94,12 @@ func TestFleetPausesAndResumes(t *testing.T) {
 func TestFleetPauseNamesTablesThatDoNotApplyIt(t *testing.T) {
 	t.Parallel()
 	ts := newFleet(t, "t_locked", "t_silent", "t_stopped")
+
 	// This session stands for a leader that hangs.
 	if _, err := ts.DB.Connect(t).Exec(t.Context(), "SELECT pg_advisory_lock(x'7772'::bigint << 48 | ('t_silent.outbox'::regclass::bigint << 16))"); err != nil {
 		t.Fatal(err)
 	}
+
 	unlock := ts.lockTable(t, "t_locked.walrelay_state")
 	run(t, append(ts.env, "OUTBOX_TABLES=t_locked.outbox,t_silent.outbox"), "pause --wait 1ms", 1,
 		"2 of 2 tables failed", "pipeline t_locked.outbox: ", "lock timeout", "pipeline t_silent.outbox: timed out waiting for the relay")
@@ -159,6 +163,7 @@ func TestDoctorGroupsTenants(t *testing.T) {
 	fixture.Contains(t, out, "need 9 more, and max_connections") // four workers, and five for the process
 	fixture.Contains(t, out, "5 tables of OUTBOX_TABLES: PostgreSQL", "in    t_1.outbox, t_10.outbox\n", "in    t_2.outbox\n",
 		"the server accepts writes [all tables]")
+
 	for _, text := range []string{"the server accepts writes", "idempotent writes are allowed", "the replication factor is 1", "the relay can create topics"} {
 		if n := strings.Count(out, text); n != 1 {
 			t.Errorf("%q is printed %d times:\n%s", text, n, out)
@@ -171,6 +176,7 @@ func TestDoctorGroupsTenants(t *testing.T) {
 	if err := json.Unmarshal([]byte(commandOutput(t, ts.env, "doctor --json", 1)), &report); err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for _, f := range report.Findings {
 		if f.Check == "producer" || f.Status == "fail" && f.Pipeline != "" {
@@ -193,6 +199,7 @@ func TestFleetSlots(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantJSONLines(t, commandOutput(t, ts.env, "slot list --json", 0), "plugin", "t_a.outbox=pgoutput <nil>=pgoutput")
+
 	run(t, ts.env, "slot list", 0, "  t_a.outbox\n", "slot is temporary")
 	run(t, ts.env, "slot list --pipeline t_a.outbox", 0, " *", "slot is temporary")
 	run(t, ts.env, "slot drop --yes", 2, "add --pipeline SCHEMA.TABLE")

@@ -53,12 +53,14 @@ func TestClonedTenantStartsAnewWithTheMinimalRole(t *testing.T) {
 	ts.add(t, "t_a")
 	p := fixture.Command(t, ts.minimalRole(t), "run")
 	awaitStreaming(t, p, "t_a.outbox")
+
 	ts.DB.Exec(t, `CREATE SCHEMA t_b; CREATE TABLE t_b.outbox (LIKE t_a.outbox INCLUDING ALL);
 		CREATE TABLE t_b.walrelay_state (LIKE t_a.walrelay_state INCLUDING ALL); INSERT INTO t_b.walrelay_state TABLE t_a.walrelay_state`)
 	ts.write(t, "t_b", "1")
 	ts.add(t)
 	ts.minimalRole(t)
 	awaitStreaming(t, p, "t_b.outbox")
+
 	ts.write(t, "t_b", "2")
 	ts.expect(t, "t_b=1", "t_b=2")
 	noGap(t, p)
@@ -77,10 +79,12 @@ func TestRecreatedTenantsDoNotInheritEvents(t *testing.T) {
 	awaitStreaming(t, p, "t_b.outbox")
 	p.Stop(t)
 	ts.DB.Exec(t, "CREATE TABLE public.model (LIKE t_a.outbox INCLUDING ALL)")
+
 	for _, schema := range []string{"t_a", "t_b"} {
 		ts.write(t, schema, "99")
 		ts.drop(t, schema)
 	}
+
 	// The SQL of walrelay migrate print reuses an empty publication.
 	ts.DB.Exec(t, "CREATE SCHEMA t_b; CREATE TABLE t_b.outbox (LIKE model INCLUDING ALL); ALTER PUBLICATION walrelay_t_b_outbox ADD TABLE t_b.outbox")
 	ts.add(t, "t_a")
@@ -101,6 +105,7 @@ func TestSwappedTenantsKeepTheirSlots(t *testing.T) {
 	p := fixture.Command(t, ts.env, "run")
 	awaitStreaming(t, p, "t_a.outbox")
 	awaitStreaming(t, p, "t_b.outbox")
+
 	ts.DB.Exec(t, swapSchemas)
 	ts.write(t, "t_a", "1")
 	ts.write(t, "t_b", "2")
@@ -116,6 +121,7 @@ func TestSwapUnderLoadReportsNoGap(t *testing.T) {
 	p := fixture.Command(t, ts.env, "run")
 	awaitStreaming(t, p, "t_a.outbox")
 	awaitStreaming(t, p, "t_b.outbox")
+
 	ts.publish(t, "t_a", "t_b")
 	ts.DB.Exec(t, swapSchemas)
 	fixture.Await(t, "both new pipelines", func() bool {
@@ -132,6 +138,7 @@ func TestRenamedTenantMovesToItsOwnShardedPipeline(t *testing.T) {
 	ts.add(t, "t_new")
 	p := fixture.Command(t, ts.env, "run")
 	awaitStreaming(t, p, "t_new.outbox")
+
 	ts.DB.Exec(t, "ALTER SCHEMA t_new RENAME TO t_big")
 	awaitStreaming(t, p, "t_big.outbox")
 	ts.env = append(ts.env, "RELAY_PIPELINES=big,rest", "PIPELINE_BIG_OUTBOX_TABLE=t_big.outbox", "PIPELINE_BIG_RELAY_SHARDS=2")
@@ -152,11 +159,13 @@ func TestTablesBeyondTheConnectionBudgetAreNamed(t *testing.T) {
 	limit := func(n string) {
 		ts.DB.Exec(t, "DO $$BEGIN EXECUTE format('ALTER DATABASE %I CONNECTION LIMIT "+n+"', current_database()); END$$")
 	}
+
 	limit("8")
 	p := fixture.Command(t, ts.env, "run")
 	ts.publish(t, "t_a")
 	awaitLog(t, p, "not published: t_b.outbox")
 	awaitMetric(t, p, `walrelay_pipeline_failed{pipeline="OUTBOX_TABLES"} 1`)
+
 	limit("12")
 	ts.publish(t, "t_b")
 	p.Ready(t)

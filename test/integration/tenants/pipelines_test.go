@@ -100,6 +100,7 @@ func TestMixedModesCommandsAndRestart(t *testing.T) {
 	run(t, env, "resume --pipeline b", 0)
 	publish(t, a, b, c)
 	p.Stop(t)
+
 	for name, rows := range map[string]string{"a": "6", "b": "5", "c": "6"} {
 		run(t, env, "audit --json --pipeline "+name, 0, `"found": `+rows)
 	}
@@ -123,6 +124,7 @@ func TestFailuresAreIsolatedAndRecover(t *testing.T) {
 	awaitMetric(t, p, `walrelay_pipeline_failed{pipeline="b"} 1`)
 	awaitMetric(t, p, `walrelay_pipeline_failed{pipeline="c"} 1`)
 	awaitMetric(t, p, `outbox_pending{pipeline="b"} 1`)
+
 	publish(t, healthy)
 	env := []string{"HTTP_ADDR=" + p.Addr(t)}
 	run(t, env, "healthcheck", 0)
@@ -161,12 +163,14 @@ func TestDefaultSlotNamesAreDistinct(t *testing.T) {
 	defaults := []fixture.Option{
 		on, fixture.Bare(), fixture.Set("REPLICATION_SLOT", ""), fixture.Set("REPLICATION_PUBLICATION", ""), fixture.Set("RELAY_MODE", "auto"),
 	}
+
 	a := fixture.New(t, defaults...)
 	c := fixture.New(t, defaults...)
 	env := append(environ(a, a, c), "PIPELINE_B_OUTBOX_TABLE=events")
 	for _, name := range []string{"a", "b", "c"} {
 		run(t, env, "migrate up --pipeline "+name, 0)
 	}
+
 	p := fixture.Command(t, env, "run")
 	for _, name := range []string{"a", "b", "c"} {
 		awaitMetric(t, p, `walrelay_streaming{pipeline="`+name+`"} 1`)
@@ -195,6 +199,7 @@ func TestDoctorAddsUpCapacity(t *testing.T) {
 	doctor := func() string { c := fixture.Command(t, environ(a, b), "doctor"); c.Code(t); return c.Log() }
 	report := doctor()
 	fixture.Contains(t, report, "ALTER ROLE", "ALTER DATABASE")
+
 	for _, statement := range regexp.MustCompile(`ALTER .* CONNECTION LIMIT \d+`).FindAllString(report, -1) {
 		b.DB.Exec(t, statement)
 	}

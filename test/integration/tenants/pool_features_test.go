@@ -55,6 +55,7 @@ func TestDeadLettersAreCopiedToEachTenantsTopic(t *testing.T) {
 	ts.useMinimalRole(t)
 	ts.env = append(ts.env, "RELAY_DEAD_LETTER_TOPIC="+ts.Service+".{schema}.dead")
 	ts.start(t)
+
 	for _, schema := range ts.schemas {
 		ts.app.writeTo(t, schema, "a", "not a topic")
 	}
@@ -80,6 +81,7 @@ func TestPausedTopicAffectsOneTenant(t *testing.T) {
 		ts.app.write(t, schemas[0], "a")
 		want = append(want, "a paused")
 	}
+
 	ts.consume(fixture.Within(t, fixture.Limit), t, ts.app.writeTo(t, schemas[0], "a", ts.Service+".other"))
 	ts.publish(t, schemas[1:]...)
 	ts.awaitDeadLetters(t, schemas[0], want...)
@@ -101,6 +103,7 @@ func TestAuditAndReplay(t *testing.T) {
 	if report := ts.run(t, "audit --json --pipeline t_02.outbox"); !strings.Contains(report, `"found": 3`) {
 		t.Errorf("the audit did not find 3 events:\n%s", report)
 	}
+
 	ts.run(t, "replay --all --pipeline t_02.outbox")
 	if n := ts.verify(t); n != 3 {
 		t.Errorf("%d events were replayed, want 3", n)

@@ -48,6 +48,7 @@ func (s isolation) othersContinue(t *testing.T, provoke func()) {
 		provoke()
 		s.publishBefore(ctx, t, others...)
 	}
+
 	for schema, status := range statuses(t, s.relay) {
 		if schema != s.troubled && !status.Ready {
 			t.Errorf("%s is not ready: %s", schema, status.Reason)
@@ -64,6 +65,7 @@ func TestLockedTableDoesNotDelayOthers(t *testing.T) {
 			t.Parallel()
 			s := newIsolation(t, ownServer(t))
 			locker := s.newWriter(t)
+
 			// The lock is queued before the insert commits, so it is granted before the relay can read the row.
 			s.app.exec(t, "BEGIN")
 			s.app.write(t, s.troubled, "a")
@@ -73,6 +75,7 @@ func TestLockedTableDoesNotDelayOthers(t *testing.T) {
 				locked <- err
 			}()
 			s.await(t, "t", "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE 'BEGIN; LOCK%')")
+
 			s.app.exec(t, "COMMIT")
 			if err := <-locked; err != nil {
 				t.Fatal(err)
@@ -109,6 +112,7 @@ func TestHaltedTableDoesNotDelayOthers(t *testing.T) {
 		status := statuses(t, s.relay)[s.troubled]
 		return !status.Ready && strings.Contains(status.Reason, "not a topic")
 	})
+
 	s.othersContinue(t, func() { s.app.write(t, s.troubled, "a") })
 	s.expectUnpublished(t, next)
 	s.DB.Exec(t, "UPDATE "+s.troubled+".outbox SET topic = NULL")

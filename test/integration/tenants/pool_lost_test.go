@@ -35,6 +35,7 @@ func TestOnlyDeletedRowsAreReportedAsLost(t *testing.T) {
 				}) != nil
 			})
 			fixture.Await(t, "the status shows a gap", func() bool { return statuses(t, p)[deleting].Gap != nil })
+
 			ts.publish(t, ts.schemas...)
 			expectNoAlarm(t, p, deleting)
 			ts.verifyOnce(t)

@@ -29,6 +29,7 @@ func (ts *pooledTenants) awaitShares(t *testing.T, replicas ...*fixture.Binary) 
 				return false
 			}
 		}
+
 		for _, schema := range ts.schemas {
 			if leaders[schema] != 1 || standbys[schema] != len(replicas)-1 {
 				return false
@@ -44,9 +45,11 @@ func TestReplicasShareTablesAndTakeOver(t *testing.T) {
 	ts := newPooledTenants(t, 20, "POLLING_INTERVAL=1m")
 	first := ts.startAwake(t)
 	ts.awaitShares(t, first)
+
 	stop := ts.startLoad(t)
 	second := ts.startAwake(t)
 	ts.awaitShares(t, first, second)
+
 	ts.publishRounds(t, wakeRounds, ts.schemas...)
 	ts.await(t, "wake wake", slotKinds)
 	expectNoAlarm(t, first)
@@ -63,6 +66,7 @@ func TestReplicasShareTablesAndTakeOver(t *testing.T) {
 	stop = ts.startLoad(t)
 	third := ts.startAwake(t)
 	ts.awaitShares(t, second, third)
+
 	second.Kill(t)
 	ts.awaitShares(t, third)
 	ts.publishRounds(t, wakeRounds, ts.schemas...)

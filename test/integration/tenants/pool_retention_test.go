@@ -19,11 +19,13 @@ func TestRetentionDeletesOnlyExpiredRows(t *testing.T) {
 	t.Parallel()
 	ts := newPooledTenants(t, workers+1, "OUTBOX_RETENTION=24h")
 	ts.useMinimalRole(t)
+
 	for _, schema := range ts.schemas {
 		ts.DB.Exec(t, "INSERT INTO "+schema+`.outbox (aggregate_type, aggregate_id, event_type, published_at)
 			VALUES ('Order', 'expired', 'Created', now() - interval '25 hours'), ('Order', 'recent', 'Created', now() - interval '23 hours')`)
 		ts.app.write(t, schema, "pending")
 	}
+
 	p := ts.start(t)
 	ts.await(t, "0", ts.countRows("aggregate_id = 'expired'"))
 	ts.verifyOnce(t)
@@ -41,6 +43,7 @@ func TestInterruptedRetentionRoundIsRepeated(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	checks := 0
 	tasks := maintenance.New(maintenance.Options{
 		Outbox: outbox, Retention: time.Hour, Pooled: &maintenance.Pooled{}, Registry: prometheus.NewRegistry(), Log: slog.New(slog.DiscardHandler),
@@ -49,6 +52,7 @@ func TestInterruptedRetentionRoundIsRepeated(t *testing.T) {
 			return checks != 2 // the first check starts the round
 		},
 	})
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var group errgroup.Group
 	group.Go(func() error { return tasks.Run(ctx) })

@@ -54,6 +54,7 @@ func newSchemas(t *testing.T, server *harness.Server, n int, settings ...string)
 		"REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "RELAY_MODE=auto", "REPLICATION_SLOT_BUDGET=0", "OUTBOX_TABLES=t_*.outbox",
 		"ROUTER_TOPIC={service}.events", "ROUTER_HEADERS=tenant={schema}",
 	}, settings)
+
 	for i := range n {
 		ts.schemas = append(ts.schemas, fmt.Sprintf("t_%02d", i+1))
 	}
@@ -166,6 +167,7 @@ func expectNoAlarm(t *testing.T, p *fixture.Binary, except ...string) {
 	}) {
 		t.Errorf("the relay logged %s", line)
 	}
+
 	for schema, s := range statuses(t, p) {
 		if s.Gap != nil && !slices.Contains(except, schema) {
 			t.Errorf("%s has the gap %+v", schema, *s.Gap)

@@ -19,6 +19,7 @@ func TestStopDuringStartupSucceeds(t *testing.T) {
 				t.Fatalf("fewer than %d tables are polled", polling)
 			}
 		}
+
 		p.Stop(t)
 		if strings.Contains(p.Log(), "connection was lost") {
 			t.Fatal("the shutdown broke a worker's connection")

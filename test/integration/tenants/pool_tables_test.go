@@ -15,15 +15,18 @@ func TestTablesOfDifferentShapes(t *testing.T) {
 	ts := newSchemas(t, harness.Postgres(t), 7, "POLLING_INTERVAL=1m")
 	partitioned := ts.schemas[:2]
 	uuids := ts.schemas[2:5]
+
 	for _, schema := range partitioned {
 		ts.run(t, "migrate up --partitioned --pipeline "+schema+".outbox")
 	}
+
 	ts.run(t, "migrate up --hot --pipeline t_06.outbox")
 	for _, schema := range uuids {
 		ts.DB.Exec(t, "CREATE TABLE "+schema+`.outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), event_id uuid NOT NULL,
 			aggregate_type text NOT NULL, aggregate_id text NOT NULL, event_type text NOT NULL, payload text, topic text,
 			created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz)`)
 	}
+
 	ts.run(t, "migrate up")
 	ts.useMinimalRole(t)
 	stop := ts.startLoad(t)
@@ -41,12 +44,14 @@ func TestAlterTableUnderLoad(t *testing.T) {
 	p := ts.startAwake(t)
 	schema := ts.busiestWorker(t)[0]
 	stop := ts.startLoad(t)
+
 	for _, change := range []string{
 		"ADD note text DEFAULT 'none'", "ALTER payload TYPE text", "ALTER id TYPE integer", "DROP note", "DROP headers", "ALTER id TYPE bigint",
 	} {
 		ts.app.exec(t, "ALTER TABLE "+schema+".outbox "+change)
 		ts.publishRounds(t, 2, ts.schemas...)
 	}
+
 	stop()
 	ts.verify(t)
 	expectNoAlarm(t, p)
@@ -77,6 +82,7 @@ func TestExactlyOnceAndKeepAreNotPooled(t *testing.T) {
 			ts.publish(t, ts.schemas...)
 			ts.await(t, fmt.Sprint(tables), "SELECT count(DISTINCT l.pid) FROM "+outboxLocks)
 			ts.await(t, c.slots, slotKinds)
+
 			transactional := slices.Contains(c.settings, "RELAY_DELIVERY=exactly-once")
 			for _, r := range ts.Consumer(t).Records() {
 				if r.Attrs.IsTransactional() != transactional {

@@ -18,6 +18,7 @@ func TestManyLockedTablesDelayNeitherOthersNorNewOnes(t *testing.T) {
 	p := ts.start(t)
 	ts.publish(t, ts.schemas...)
 	ts.expect(t, "1", "SELECT count(DISTINCT l.pid) FROM "+outboxLocks)
+
 	locked := ts.schemas[:10]
 	others := ts.schemas[10:]
 	locker := ts.newWriter(t)
@@ -28,6 +29,7 @@ func TestManyLockedTablesDelayNeitherOthersNorNewOnes(t *testing.T) {
 	if s := statuses(t, p)[locked[0]]; s.Ready {
 		t.Error("a locked table is ready")
 	}
+
 	ts.publishRounds(t, isolationRounds, others...)
 	ts.DB.Exec(t, "CREATE SCHEMA t_new")
 	ts.run(t, "migrate up --pipeline t_new.outbox")
@@ -35,6 +37,7 @@ func TestManyLockedTablesDelayNeitherOthersNorNewOnes(t *testing.T) {
 	locker.exec(t, "COMMIT")
 	ts.publish(t, locked...)
 	ts.verifyOnce(t)
+
 	for _, series := range []string{"outbox_worker_tick_duration_seconds_count", "walrelay_poll_seconds_count"} {
 		if text := p.Metrics(t); !strings.Contains(text, series+`{pipeline="OUTBOX_TABLES"}`) || strings.Contains(text, series+`{pipeline="OUTBOX_TABLES"} 0`) {
 			t.Errorf("the pool has no value for %s", series)
@@ -49,11 +52,13 @@ func TestTenantIsDroppedAndPausedDuringKafkaOutage(t *testing.T) {
 	kafka := harness.FakeKafka(t, localdev.BrokerOptions{})
 	ts.env = append(ts.env, "KAFKA_BROKERS="+kafka.Addr())
 	p := ts.startAwake(t)
+
 	writeAll := func() {
 		for _, schema := range ts.schemas {
 			ts.app.write(t, schema, "a")
 		}
 	}
+
 	writeAll()
 	ts.await(t, "0", ts.countRows("published_at IS NULL"))
 	kafka.Close()
@@ -62,6 +67,7 @@ func TestTenantIsDroppedAndPausedDuringKafkaOutage(t *testing.T) {
 		all := statuses(t, p)
 		return all["t_01"].InFlight > 0 && all["t_02"].InFlight > 0
 	})
+
 	oid := ts.DB.Text(t, "SELECT 't_01.outbox'::regclass::oid")
 	ts.DB.Exec(t, "DROP SCHEMA t_01 CASCADE")
 	ts.await(t, "0", "SELECT count(*) FROM pg_locks l WHERE "+isOutboxLock+" AND "+lockedTable+" = "+oid)
@@ -79,11 +85,13 @@ func TestSlowCommitDoesNotFailTheNotifyProbe(t *testing.T) {
 		ts.DB.Exec(t, "ALTER SYSTEM SET synchronous_standby_names = '"+names+"'")
 		ts.DB.Exec(t, "SELECT pg_reload_conf()")
 	}
+
 	setStandbys("slow")
 	ts.await(t, "slow", "SHOW synchronous_standby_names")
 	slow := ts.newWriter(t)
 	committed := make(chan error, 1)
 	slow.exec(t, "SET synchronous_commit = on")
+
 	go func() { // a commit waits only once the checkpointer has read the setting
 		var err error
 		for names := "slow"; err == nil && names != ""; {
@@ -95,6 +103,7 @@ func TestSlowCommitDoesNotFailTheNotifyProbe(t *testing.T) {
 		committed <- err
 	}()
 	ts.await(t, "1", "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+
 	p := ts.start(t)
 	setStandbys("")
 	if err := <-committed; err != nil {
@@ -111,6 +120,7 @@ func TestRowsThatAnUpdateMakesPendingArePolledAtTheInterval(t *testing.T) {
 	ts.startAwake(t)
 	ts.publishRounds(t, 2, "t_01")
 	ts.await(t, "0", ts.countRows("published_at IS NULL"))
+
 	const reopen = "UPDATE t_01.outbox SET published_at = NULL WHERE id = 1"
 	ts.DB.Exec(t, reopen)
 	ts.publish(t, "t_01")
@@ -156,6 +166,7 @@ func TestTablesStayWithTheReplicaThatCanPublishThem(t *testing.T) {
 		}
 		return ready == len(ts.schemas)-1 && strings.Contains(all["t_01"].Reason, "cannot take over")
 	})
+
 	ts.publish(t, ts.schemas...)
 	if replicaReady(t, next) || len(handovers(old)) > 0 {
 		t.Fatalf("the new replica is ready, or has taken tables: %v", handovers(old))

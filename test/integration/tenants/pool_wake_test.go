@@ -28,6 +28,7 @@ func TestFortyTenantsShareOneSlotAndTwelveConnections(t *testing.T) {
 	ts.expect(t, "wake", slotKinds)
 	ts.expect(t, "12", "SELECT greatest(count(*), 12) FROM pg_stat_activity WHERE usename = '"+role+"'")
 	ts.expect(t, fmt.Sprint(workers), "SELECT count(DISTINCT l.pid) FROM "+outboxLocks)
+
 	all := statuses(t, p)
 	for _, schema := range ts.schemas {
 		if s := all[schema]; s.Mode != "polling" || !s.Ready {
@@ -71,6 +72,7 @@ func TestTerminatedWalsenderIsReplaced(t *testing.T) {
 	p := ts.startAwake(t)
 	ts.publish(t, ts.schemas...)
 	ts.expect(t, "t", "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE database = current_database()")
+
 	ts.publish(t, ts.schemas...) // no slot sees these inserts
 	ts.awaitWakeStreams(t, p, 2)
 	ts.publishRounds(t, wakeRounds, ts.schemas...)
@@ -87,6 +89,7 @@ func TestNotifyWakesTablesWithoutASlot(t *testing.T) {
 	ts.busiestWorker(t)
 	ts.publishRounds(t, wakeRounds, ts.schemas...)
 	ts.await(t, "0", ts.countRows("published_at IS NULL"))
+
 	ts.DB.Exec(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'walrelay'")
 	ts.publishRounds(t, wakeRounds, ts.schemas...) // new connections must listen again
 	ts.expect(t, "", slotKinds)

@@ -81,6 +81,7 @@ func (ts *pooledTenants) startLoad(t *testing.T) (stop func()) {
 		}
 		return nil
 	})
+
 	stop = func() {
 		cancel()
 		if err := group.Wait(); err != nil {
@@ -162,6 +163,7 @@ func (ts *pooledTenants) verify(t *testing.T) (duplicates int) {
 	for _, w := range ts.writers {
 		committed = append(committed, w.committed...)
 	}
+
 	result := ts.Verify(t, committed)
 	for _, r := range ts.Consumer(t).Records() {
 		if tenant, _ := harness.HeaderOf(r, "tenant"); !strings.HasPrefix(string(r.Key), tenant+"/") {

@@ -15,12 +15,14 @@ func TestDroppingDrainedTenantsRaisesNoAlarm(t *testing.T) {
 	ts.add(t, "t_a", "t_b")
 	p := fixture.Command(t, ts.env, "run").Ready(t)
 	awaitStreaming(t, p, "t_a.outbox")
+
 	for _, schema := range []string{"t_b", "t_a"} { // polled, streamed
 		awaitMetric(t, p, `outbox_pending{pipeline="`+schema+`.outbox"} 0`)
 		ts.drop(t, schema)
 	}
 	ts.await(t, "0", "SELECT count(*) FROM pg_publication WHERE pubname = 'walrelay_t_a_outbox'")
 	fixture.Await(t, "both removals", func() bool { return strings.Count(p.Log(), "the table was removed") == 2 })
+
 	for _, alarm := range []string{"WAL gap", "pipeline failed", "polling instead", "known to be drained", discarded} {
 		if strings.Contains(p.Log(), alarm) {
 			t.Errorf("the log contains %q", alarm)
@@ -34,6 +36,7 @@ func TestDroppingUnpublishedEventsIsReported(t *testing.T) {
 	ts.add(t, "t_a", "t_b")
 	p := fixture.Command(t, ts.env, "run").Ready(t)
 	awaitStreaming(t, p, "t_a.outbox")
+
 	run(t, ts.env, "pause --pipeline t_b.outbox", 0)
 	p.Kill(t)
 	ts.insertAndDelete(t, "t_a")

@@ -32,16 +32,20 @@ func TestReplicasShareTakeOverAndRebalance(t *testing.T) {
 		fixture.New(t, once), fixture.New(t, once),
 		fixture.New(t, once, fixture.Set("RELAY_MODE", "polling"), fixture.Set("RELAY_SHARDS", "4")),
 	}
+
 	start := func() *fixture.Binary { return fixture.Command(t, environ(all...), "run") }
 	first := start().Ready(t)
 	awaitShares(t, 6, first)
+
 	var loads []*fixture.Load
 	for _, f := range all {
 		loads = append(loads, f.StartLoad(t, oracle.Load{Writers: 1}))
 	}
+
 	second := start()
 	third := start()
 	awaitShares(t, 2, first, second, third)
+
 	first.Kill(t)
 	awaitShares(t, 3, second, third)
 	for i, f := range all {
@@ -61,9 +65,11 @@ func TestReplicaWithoutKafkaGetsNoWork(t *testing.T) {
 	proxy.Refuse()
 	cutOff := fixture.Command(t, f.RelayEnviron(t, "KAFKA_BROKERS="+proxy.Addr()), "run")
 	awaitShares(t, 2, cutOff) // even without Kafka, a leader must run the disk guard
+
 	healthy := f.Binary(t)
 	awaitMetric(t, healthy, `walrelay_polling{shard="1"} 1`)
 	awaitMetric(t, healthy, `walrelay_polling{shard="2"} 1`)
+
 	publish(t, f)
 	for _, addr := range []string{healthy.Addr(t), "off"} {
 		run(t, append(f.Environ(), "HTTP_ADDR="+addr), "status", 0, "shard 1/2", "shard 2/2")
@@ -82,10 +88,12 @@ func TestReplicasSurviveLostConnectionsAndAFreeze(t *testing.T) {
 	first := f.Binary(t)
 	second := f.Binary(t)
 	awaitShares(t, 1, first, second)
+
 	proxy.Cut()
 	awaitLog(t, first, "cannot coordinate")
 	publish(t, f)
 	awaitShares(t, 1, first.Ready(t), second.Ready(t))
+
 	first.Pause(t)
 	awaitShares(t, 2, second)
 	publish(t, f)

@@ -16,10 +16,12 @@ func TestShardsContinueAfterAPartitionKeyIsAdded(t *testing.T) {
 				f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, tenant)
 					SELECT 'Order', i, 'Created', to_jsonb(i), %s FROM generate_series(%d, %d) i`, tenant, from, from+keys-1))
 			}
+
 			g := start(t, f, 2).await(t, phases[mode])
 			f.DB.Exec(t, "ALTER TABLE outbox ADD tenant text")
 			insert(0, "NULL")
 			f.Settled(t)
+
 			g.stop(t)
 			g = start(t, f, 2)
 			insert(keys, "NULL")
@@ -33,14 +35,17 @@ func TestShardsContinueAfterAPartitionKeyIsAdded(t *testing.T) {
 					t.Fatalf("the relay returned %v, want a refusal", err)
 				}
 			}
+
 			command(t, f, 0, "now has 1 shard", "reshard", "1", "--from-table")
 			command(t, f, 0, "now has 2 shards", "reshard", "2")
 			start(t, f, 2)
 			f.Settled(t)
+
 			records := f.ReadAll(t)
 			if len(records) != 3*keys {
 				t.Fatalf("Kafka has %d records, want %d", len(records), 3*keys)
 			}
+
 			for i, r := range records[2*keys:] {
 				if want := fmt.Sprint(2*keys + i); string(r.Key) != "acme" || string(r.Value) != want {
 					t.Errorf("got %s=%s, want acme=%s", r.Key, r.Value, want)

@@ -33,14 +33,17 @@ func TestDeadLettersWithAJSONKeyStayInTheirShard(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	v, err := o.Describe(t.Context(), conn)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	schema, why, err := deadletter.For(&o).ReadSchema(t.Context(), conn, v)
 	if err != nil || why != "" {
 		t.Fatal(why, err)
 	}
+
 	for _, o.Shard = range shard.All(2) {
 		survey, err := deadletter.For(&o).Survey(t.Context(), conn, schema, context.Context.Err)
 		if err != nil {
@@ -69,6 +72,7 @@ func TestDeletedDeadLettersInShardsAndThePool(t *testing.T) {
 		awaitSQL(t, f, fmt.Sprint(2*keys), fmt.Sprintf(waiting, name))
 		f.DB.Exec(t, "DELETE FROM "+name+"_dead_letter WHERE letter_reason = 'poison'")
 	}
+
 	for name, f := range outboxes {
 		f.DB.Eventually(fixture.Within(t, 2*time.Minute+fixture.Limit), t, "0", fmt.Sprintf(waiting, name))
 		f.Events(t, keys)

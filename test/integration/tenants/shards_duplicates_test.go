@@ -45,6 +45,7 @@ func TestReshardFromTableKeepsPublishedRows(t *testing.T) {
 			w := f.Writer(t)
 			locker := f.DB.Connect(t)
 			waiting := withExistingTopic(t, f, w)
+
 			var events []oracle.Event
 			for i := range keys {
 				events = append(events, fixture.Order(fmt.Sprint("key-", i)))
@@ -52,24 +53,29 @@ func TestReshardFromTableKeepsPublishedRows(t *testing.T) {
 			if c.waits {
 				events = append(events, waiting)
 			}
+
 			fixture.Commit(t, w, events...)
 			if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
 				t.Fatal(err)
 			}
+
 			old := start(t, f, 1)
 			f.Events(t, 2*keys)
 			if c.stopped {
 				old.stop(t)
 				write(t, w)
 			}
+
 			b := fixture.Command(t, f.Environ(), "reshard", "2", "--from-table")
 			fixture.Await(t, "the command marks or deletes rows", func() bool {
 				return strings.Contains(b.Log(), "that an old shard has published") || !b.Running()
 			})
+
 			locker.Close(t.Context())
 			if code := b.Code(t); code != 0 {
 				t.Fatalf("exit code %d", code)
 			}
+
 			setenv(f, "KAFKA_TOPIC_CREATE=true")
 			g := start(t, f, 2)
 			write(t, w)
@@ -97,6 +103,7 @@ func TestReshardWithAWaitingEvent(t *testing.T) {
 	atCutover := func(n int) func() bool {
 		return func() bool { return strings.Count(old.Log(), "at which the shard count changes") >= n }
 	}
+
 	began := time.Now()
 	b := fixture.Command(t, f.Environ(), "reshard", "2")
 	fixture.Await(t, "the old shard restarts at the cutover", atCutover(restarts))
@@ -110,6 +117,7 @@ func TestReshardWithAWaitingEvent(t *testing.T) {
 	if code := b.Code(t); code != 0 || !strings.Contains(b.Log(), `start="LSN `) {
 		t.Fatalf("exit code %d, want 0 and a cutover in the WAL", code)
 	}
+
 	g := start(t, f, 2)
 	write(t, w)
 	f.Settled(t)

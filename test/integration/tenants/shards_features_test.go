@@ -18,6 +18,7 @@ func TestDeadLettersAndPausesSurviveResharding(t *testing.T) {
 			f := newFixture(t, "RELAY_MODE="+mode, "ROUTER_TOPIC_ALLOW=other.*")
 			w := f.Writer(t)
 			start(t, f, 2).await(t, phases[mode])
+
 			write(t, w)
 			awaitSQL(t, f, fmt.Sprint(keys), open)
 			command(t, f, 0, "", "pause", "--wait", "50s")
@@ -31,6 +32,7 @@ func TestDeadLettersAndPausesSurviveResharding(t *testing.T) {
 			write(t, w)
 			command(t, f, 0, "", "resume", "--wait", "50s")
 			awaitSQL(t, f, fmt.Sprint(2*keys), open) // every key is still blocked
+
 			command(t, f, 0, "", "dead-letter", "retry", "--wait", "50s")
 			write(t, w)
 			f.Settled(t)
@@ -50,6 +52,7 @@ func TestOneShardFallsBackToPolling(t *testing.T) {
 	g := start(t, f, 2)
 	g[:1].await(t, "streaming")
 	g[1].Await(t, "exactly the rows of shard 2/2")
+
 	command(t, f, 0, "walrelay reshard 2", "doctor", "--json")
 	write(t, w)
 	f.Settled(t)
@@ -57,6 +60,7 @@ func TestOneShardFallsBackToPolling(t *testing.T) {
 	f.Setenv("DATABASE_URL", f.DB.URL())
 	command(t, f, 0, "already has 2 shards", "reshard", "2")
 	g.await(t, "streaming")
+
 	command(t, f, 0, f.Slot+"_2of2 *", "slot", "list")
 	command(t, f, 2, "--shard", "slot", "drop", "--yes")
 	command(t, f, 0, f.Slot+`_1of2" is dropped`, "slot", "drop", "--shard", "1", "--yes")
@@ -87,6 +91,7 @@ func TestKeyTypes(t *testing.T) {
 				fixture.Await(t, "the events are acknowledged", func() bool { return g[0].Status().Published+g[1].Status().Published >= n })
 				return g[0].Status().Published
 			}
+
 			first := published(keys)
 			for _, r := range f.Events(t, keys) {
 				f.DB.Exec(t, fmt.Sprintf(insert+`'b', '{}', %s, '%s' FROM generate_series(1, 1) i`, c.value, r.Key))
@@ -117,6 +122,7 @@ func TestUnusableKeysAreRefusedByName(t *testing.T) {
 			if err := start(t, f, 2)[0].Wait(t); err == nil || !strings.Contains(err.Error(), text) {
 				t.Errorf("the relay returned %v, want %q", err, text)
 			}
+
 			command(t, f, 1, text, "doctor", "--json")
 			command(t, f, 1, text, "reshard", "3")
 			command(t, f, 0, "now has 1 shard", "reshard", "1")

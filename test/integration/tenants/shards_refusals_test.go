@@ -24,6 +24,7 @@ func TestReshardRequiresTheSettingsOfTheRelays(t *testing.T) {
 	if s := g[0].Status(); s.AllTopics > 0 {
 		t.Errorf("no event was published, but the status lists the topics %v", s.Topics)
 	}
+
 	for _, count := range []string{"2", "3"} { // the two shards never have a leader
 		for _, other := range []string{"RELAY_DELIVERY=at-least-once", "RELAY_AFTER_PUBLISH=delete"} {
 			setenv(f, other)
@@ -32,6 +33,7 @@ func TestReshardRequiresTheSettingsOfTheRelays(t *testing.T) {
 		}
 		command(t, f, 0, "now has "+count, "reshard", count)
 	}
+
 	s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
 	if err != nil || len(s.ToDo) != 1 || !strings.HasPrefix(s.ToDo[0].Command, "export RELAY_SHARDS=3") {
 		t.Errorf("with the old count: got the actions %v and %v, want only the new setting", s.ToDo, err)
@@ -46,6 +48,7 @@ func TestReshardRefusesALostSlotIfTheApplicationDeletesRows(t *testing.T) {
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'a', 'created', '{}'); DELETE FROM outbox")
 	awaitSQL(t, f, "1", "SELECT count(*) FROM walrelay_state WHERE shard = "+staterow.SlotRecord+
 		" AND split_part(snapshot, ' ', 3) ~ '[1-9]'") // SlotRecord.DeletedAt
+
 	g.stop(t)
 	awaitSQL(t, f, "0", countSlots+" AND active")
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
@@ -66,11 +69,13 @@ func TestStreamingShardsRequireRowFilters(t *testing.T) {
 				t.Errorf("the relay returned %v, want %q", err, refusal)
 			}
 		}
+
 		setenv(f, "RELAY_MODE=polling")
 		command(t, f, 0, "now has 2 shards", "reshard", "2")
 		phase = "polling"
 	}
 	start(t, f, 2).await(t, phase)
+
 	write(t, w)
 	command(t, f, 0, "now has 3 shards", "reshard", "3")
 	write(t, w)

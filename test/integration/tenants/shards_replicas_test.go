@@ -19,11 +19,13 @@ func TestReplicasReshardUnderLoad(t *testing.T) {
 			f := newFixture(t, "RELAY_MODE="+c.mode, "RELAY_DELIVERY="+c.delivery)
 			old := deploy(t, f, 1)
 			load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 3})
+
 			for _, count := range []int{4, 2} {
 				awaitProgress(t, f)
 				next := deploy(t, f, count)
 				b := fixture.Command(t, f.Environ(), "reshard", fmt.Sprint(count))
 				fixture.Await(t, "the change has begun", func() bool { return !b.Running() || strings.Contains(b.Log(), "release the table") })
+
 				for i := range old.replicas {
 					old.restart(t, i)
 				}
@@ -31,15 +33,18 @@ func TestReplicasReshardUnderLoad(t *testing.T) {
 					t.Fatalf("walrelay reshard %d: exit code %d", count, code)
 				}
 				awaitProgress(t, f)
+
 				for _, replica := range old.replicas {
 					replica.Kill(t)
 				}
 				old = next
 			}
+
 			for i := range old.replicas {
 				old.restart(t, i)
 				awaitProgress(t, f)
 			}
+
 			committed := load.Stop()
 			f.Settled(t)
 			v := f.Verify(t, committed)

@@ -44,6 +44,7 @@ func (ts tenants) awaitValues(t *testing.T, values ...string) (topics map[string
 		for _, r := range all {
 			topics[string(r.Value)] = append(topics[string(r.Value)], strings.TrimPrefix(r.Topic, ts.Service+"."))
 		}
+
 		for _, value := range values {
 			if topics[value] == nil {
 				return false
@@ -64,6 +65,7 @@ func TestSwapDoesNotMarkTheOtherTenantsRow(t *testing.T) {
 			ts.DB.Exec(t, "INSERT INTO "+schema+".outbox (id, event_id, aggregate_type, aggregate_id, event_type, payload) OVERRIDING SYSTEM VALUE "+
 				"VALUES (100, '00000000-0000-4000-8000-000000000100', 'Order', '1', 'Created', '"+value+"')")
 		}
+
 		run(t, ts.env, "pause --pipeline t_b.outbox", 0)
 		insert("t_b", "2")
 		p.Pause(t)
@@ -80,6 +82,7 @@ func TestSwapDoesNotMarkTheOtherTenantsRow(t *testing.T) {
 		if n := ts.DB.Text(t, "SELECT count(published_at) FROM t_a.outbox WHERE id = 100"); n != "0" {
 			t.Fatal("the row of the paused tenant is marked as published")
 		}
+
 		lock.Close(t.Context())
 		run(t, ts.env, "resume --pipeline t_a.outbox", 0)
 		ts.publish(t, "t_a", "t_b")
@@ -99,22 +102,27 @@ func TestEventsWrittenAfterASwapHaveTheNewName(t *testing.T) {
 				ts.write(t, schema, values[len(values)-1])
 			}
 		}
+
 		swap := swapSchemas
 		if ts.DB.Text(t, "SHOW server_version_num") < "16" { // as docs/advanced/tenants.md requires
 			swap += "; ALTER TABLE t_a.outbox ALTER id SET STATISTICS -1; ALTER TABLE t_b.outbox ALTER id SET STATISTICS -1"
 		}
+
 		for range 10 {
 			write("before")
 		}
+
 		ts.DB.Exec(t, swap+";"+strings.Replace(insertInto("t_a"), "{}", `"after t_a at once"`, 1))
 		values = append(values, `"after t_a at once"`)
 		fixture.Await(t, "both new pipelines", func() bool { write("after"); return restarted(p) })
+
 		ts.publish(t, "t_a", "t_b")
 		for value, topics := range ts.awaitValues(t, values...) {
 			if words := strings.Fields(value); words[0] == `"after` && fmt.Sprint(topics) != "["+words[1]+"]" {
 				t.Errorf("event %s is on %s", value, topics)
 			}
 		}
+
 		for _, schema := range []string{"t_a", "t_b"} {
 			ts.await(t, "0", fmt.Sprintf("SELECT count(*) FROM %[1]s.walrelay_state WHERE table_oid <> '%[1]s.outbox'::regclass", schema))
 		}
@@ -129,6 +137,7 @@ func TestDeadLettersFollowTheirTableInASwap(t *testing.T) {
 			t.Parallel()
 			ts := newTenants(t, append([]string{"RELAY_KEEP_DEAD_LETTERS=true"}, settings...)...)
 			ts.add(t, "t_a", "t_b")
+
 			p := fixture.Command(t, ts.env, "run")
 			for i, schema := range []string{"t_a", "t_b"} {
 				awaitStreaming(t, p, schema+".outbox")
@@ -145,6 +154,7 @@ func TestDeadLettersFollowTheirTableInASwap(t *testing.T) {
 			run(t, ts.env, "dead-letter discard --key 1 --yes --pipeline t_a.outbox", 0)
 			ts.write(t, "t_a", "3")
 			ts.expect(t, "t_a=3", "t_b=1")
+
 			// Until they stop, the old pipelines rightly refuse to delete from each other's table.
 			log := p.Log()
 			if strings.Contains(log[strings.LastIndex(log, "table discovered"):], "old rows could not be deleted") {
@@ -167,6 +177,7 @@ func TestSwapWithinASchemaIsRefused(t *testing.T) {
 			write := func(table, value string) {
 				ts.DB.Exec(t, strings.NewReplacer("outbox", table, "{}", value).Replace(insertInto("t")))
 			}
+
 			p := fixture.Command(t, ts.env, "run")
 			write("a", "1")
 			write("b", "2")
@@ -177,6 +188,7 @@ func TestSwapWithinASchemaIsRefused(t *testing.T) {
 				awaitStreaming(t, p, "t.a")
 				awaitStreaming(t, p, "t.b")
 			}
+
 			ts.DB.Exec(t, swap)
 			write("b", "3")
 			write("a", "4")

@@ -73,6 +73,7 @@ func TestTenantsAreDiscoveredAndDropped(t *testing.T) {
 	env := append(ts.env, "HTTP_ADDR="+p.Addr(t))
 	ts.add(t, "t_a", "t_b", "t_c", "tx")
 	ts.publish(t, "t_a", "t_b", "t_c")
+
 	for _, r := range ts.Events(t, 3) {
 		if origin, _ := harness.HeaderOf(r, "origin"); ts.Service+"."+origin != r.Topic+"/outbox" || !strings.HasPrefix(origin, "t_") {
 			t.Errorf("topic %s has the header origin=%s", r.Topic, origin)
@@ -126,10 +127,12 @@ func TestPolledTablesShareConnections(t *testing.T) {
 	env := append(ts.minimalRole(t), "RELAY_DEAD_LETTER_TOPIC="+ts.Service+".dead")
 	p := fixture.Command(t, env, "run")
 	ts.publish(t, schemas...)
+
 	for _, schema := range schemas {
 		ts.DB.Exec(t,
 			fmt.Sprintf("INSERT INTO %q.outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', '2', 'Created', '{}', '?')", schema))
 	}
+
 	for _, schema := range schemas {
 		awaitMetric(t, p, `walrelay_dead_letters_copied_total{pipeline="`+schema+`.outbox"} 1`)
 	}
@@ -183,6 +186,7 @@ func TestExistingSlotsAreKept(t *testing.T) {
 	p = fixture.Command(t, ts.env, "run")
 	ts.Events(t, 2)
 	awaitStreaming(t, p, "t_b.outbox")
+
 	ts.DB.Exec(t, "ALTER SCHEMA t_b RENAME TO archived")
 	awaitLog(t, p, "retains WAL, but no table of its publication matches")
 	ts.DB.Exec(t, "ALTER SCHEMA archived RENAME TO t_c;"+insertInto("t_c"))
@@ -199,6 +203,7 @@ func TestOwnPipelineOverridesPattern(t *testing.T) {
 	ts.publish(t, "t_a", "t_b")
 	awaitMetric(t, p, `outbox_published_total{pipeline="all/t_a.outbox"} 1`)
 	awaitMetric(t, p, `outbox_published_total{pipeline="big"} 1`)
+
 	env = append(env, "HTTP_ADDR="+p.Addr(t))
 	run(t, env, "status --pipeline all", 0, "all/t_a.outbox")
 	run(t, env, "audit --json --pipeline all/t_a.outbox", 0, `"found": 1`)

@@ -29,24 +29,28 @@ func TestTypedKeysOnEveryPath(t *testing.T) {
 			environ := localEnviron(map[string]string{
 				"RELAY_MODE": c.mode, "REPLICATION_SLOT": "", "ROUTER_FORMAT": "debezium", "ROUTER_KEY_CONVERTER": "json-schema-auto", "ROUTER_TOPIC": "{aggregate_type}",
 			}, db, kafka, harness.Name(t))
+
 			succeed := func(args ...string) {
 				t.Helper()
 				if code := fixture.Command(t, environ, args...).Code(t); code != 0 {
 					t.Fatalf("%v: exit code %d", args, code)
 				}
 			}
+
 			succeed("migrate", "up")
 			succeed("doctor")
 			relay := fixture.Command(t, environ, "run").Ready(t)
 			ctx := fixture.Within(t, fixture.Limit)
 			db.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id) VALUES ('"+topic+"', '"+c.key+"'), (NULL, '"+c.key+"')")
 			db.Eventually(ctx, t, "1", "SELECT count(*) FROM outbox_dead_letter")
+
 			db.Exec(t, "UPDATE outbox_dead_letter SET aggregate_type = '"+topic+"'")
 			succeed("dead-letter", "retry")
 			records, err := kafka.Consume(t, topic).Until(ctx, func(all []*kgo.Record) bool { return len(all) >= 2 })
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for _, r := range records {
 				if string(r.Key) != c.want || string(r.Value) != "{}" {
 					t.Errorf("%s, want key %s", describe(r), c.want)

@@ -37,10 +37,12 @@ func readConfiguration(t *testing.T, path string) configuration {
 		}
 		return withoutServer(parsed.Map())
 	}
+
 	var flat configuration
 	if yaml.Unmarshal(text, &flat) == nil { // JSON is YAML
 		return flat
 	}
+
 	var wrapped struct {
 		Config configuration
 		Spec   struct{ Config configuration }
@@ -60,12 +62,14 @@ func withoutServer(c configuration) configuration {
 	if c["debezium.sink.type"] == "" {
 		return c
 	}
+
 	names := strings.NewReplacer("debezium.source.", "", "debezium.format.key", "key.converter",
 		"debezium.format.value", "value.converter", "debezium.format.header", "header.converter", "debezium.", "")
 	out := configuration{}
 	for name, value := range c {
 		out[names.Replace(name)] = strings.ReplaceAll(value, "$$", "$")
 	}
+
 	for _, key := range []string{"key.converter", "value.converter", "header.converter"} {
 		out[key] = map[string]string{
 			"json": "org.apache.kafka.connect.json.JsonConverter", "simplestring": "org.apache.kafka.connect.storage.StringConverter",
@@ -89,6 +93,7 @@ func (c configuration) local(t *testing.T, db *harness.Database, slot string) ma
 	if kept["snapshot.mode"] == "never" {       // the former name, which this Debezium rejects
 		kept["snapshot.mode"] = "no_data"
 	}
+
 	all, err := debezium.Connector(db.URL(), c.tableList(), slot, "reference", kept)
 	if err != nil {
 		t.Fatal(err)
@@ -132,6 +137,7 @@ func (c configuration) schema(t *testing.T, dir string) string {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err)
 	}
+
 	types := make(map[string]string)
 	for entry := range strings.SplitSeq(c.routerOption("additional.placement", "type"), ",") {
 		switch name, _, _ := strings.Cut(strings.TrimSpace(entry), ":"); {
@@ -143,10 +149,12 @@ func (c configuration) schema(t *testing.T, dir string) string {
 			types[name] = "text"
 		}
 	}
+
 	payload := "jsonb"
 	if converter := c["value.converter"]; c["binary.handling.mode"] != "" || strings.Contains(converter, "Binary") || strings.Contains(converter, "Byte") {
 		payload = "bytea"
 	}
+
 	types[c.routerOption("event.payload", "payload")] = payload
 	types[c.routerOption("event.timestamp", "written")] = "timestamp"
 	types[c.routerOption("event.key", "aggregateid")] = "uuid NOT NULL"
@@ -156,6 +164,7 @@ func (c configuration) schema(t *testing.T, dir string) string {
 	for _, name := range slices.Sorted(maps.Keys(types)) {
 		columns = append(columns, pgx.Identifier{name}.Sanitize()+" "+types[name])
 	}
+
 	for _, table := range c.outboxes() {
 		ddl = fmt.Appendf(ddl, "CREATE SCHEMA IF NOT EXISTS %s; CREATE TABLE %s (%s);", table[:1].Sanitize(), table.Sanitize(), strings.Join(columns, ", "))
 	}

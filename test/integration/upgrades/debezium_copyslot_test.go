@@ -40,15 +40,18 @@ func TestCutoverByCopyingTheSlot(t *testing.T) {
 			p := readPage(t, strings.NewReplacer("postgres://postgres@localhost:5432/shop", "'"+f.DB.URL()+"'",
 				"localhost:9092", f.Kafka.Brokers(), "'debezium'", "'"+f.Slot+"'"))
 			f.DB.Exec(t, "CREATE SCHEMA billing")
+
 			for _, table := range c.tables {
 				f.DB.Exec(t, "CREATE TABLE "+table+" (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text, aggregateid text, type text, payload jsonb)")
 			}
+
 			insert := func(key string) (sql string) {
 				for _, table := range c.tables {
 					sql += fmt.Sprintf("INSERT INTO %s (aggregatetype, aggregateid, type, payload) VALUES ('Order', '%[1]s %s', 'Created', '{}');", table, key)
 				}
 				return sql
 			}
+
 			f.DB.Exec(t, fmt.Sprintf("SELECT pg_create_logical_replication_slot('%s', '%s')", f.Slot, c.plugin))
 			f.DB.Exec(t, insert("before the publication"))
 			connector := fmt.Appendf(nil, copiedConnector, f.Service, f.Slot, strings.Join(c.tables, ","))
@@ -58,6 +61,7 @@ func TestCutoverByCopyingTheSlot(t *testing.T) {
 			if out, err := p.enter(t, "walrelay import debezium connector.properties > relay.env"); err != nil {
 				t.Fatalf("import: %v\n%s", err, out)
 			}
+
 			p.do(t, c.heading)
 			if out, err := p.enter(t, p.blocks[c.heading][1]); err == nil || out != "" {
 				t.Fatalf("copying a slot that precedes the publication: %v, want a failure without output\n%s", err, out)
@@ -67,6 +71,7 @@ func TestCutoverByCopyingTheSlot(t *testing.T) {
 			if _, err := open.Exec(t.Context(), "BEGIN;"+insert("2")); err != nil {
 				t.Fatal(err)
 			}
+
 			f.DB.Exec(t, insert("published by the connector"))
 			f.DB.Exec(t, "SELECT pg_replication_slot_advance('"+f.Slot+"', pg_current_wal_lsn())")
 			f.DB.Exec(t, insert("1")+"DELETE FROM outbox WHERE aggregateid LIKE '% 1'")
@@ -79,9 +84,11 @@ func TestCutoverByCopyingTheSlot(t *testing.T) {
 			for _, table := range c.tables {
 				want = append(want, table+" 1", table+" 2")
 			}
+
 			records, err := f.Kafka.ConsumeMatching(t, "^"+f.Service).Until(fixture.Within(t, fixture.Limit),
 				func(all []*kgo.Record) bool { return len(all) >= len(want) })
 			relay.Stop(t)
+
 			for _, r := range records {
 				got = append(got, string(r.Key))
 			}

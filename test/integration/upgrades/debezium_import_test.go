@@ -37,10 +37,12 @@ func TestImportMatchesDebezium(t *testing.T) {
 		if dir == "" {
 			continue
 		}
+
 		files, err := os.ReadDir(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, file := range files {
 			if slices.Contains([]string{".json", ".properties", ".yaml", ".yml"}, filepath.Ext(file.Name())) {
 				t.Run(file.Name(), func(t *testing.T) {
@@ -78,6 +80,7 @@ func compareImport(t *testing.T, kafka *harness.Cluster, worker *debezium.Worker
 	if err != nil || len(got) != rows || len(want) != rows {
 		t.Fatalf("%d rows gave %d records from walrelay and %d from Debezium: %v", rows, len(got), len(want), err)
 	}
+
 	for i := range want {
 		if got[i] != want[i] {
 			t.Errorf("records differ:\nwalrelay: %s\nDebezium: %s", got[i], want[i])
@@ -100,6 +103,7 @@ func startBoth(
 			t.Error(err)
 		}
 	})
+
 	relay := fixture.Command(t, localEnviron(settings, db, kafka, slot), "run").Ready(t)
 	db.Eventually(fixture.Within(t, fixture.Limit), t, "1",
 		"SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid WHERE state = 'streaming' AND slot_name = '"+slot+"'")
@@ -115,6 +119,7 @@ func byPublisher(records []*kgo.Record) (ours, theirs []string) {
 			ours = append(ours, describe(r))
 		}
 	}
+
 	slices.Sort(ours)
 	slices.Sort(theirs)
 	return ours, theirs
@@ -142,6 +147,7 @@ func localEnviron(settings map[string]string, db *harness.Database, kafka *harne
 	environ := []string{
 		"DATABASE_URL=" + db.URL(), "KAFKA_BROKERS=" + kafka.Brokers(), "KAFKA_TOPIC_PARTITIONS=" + partitions, "HTTP_ADDR=127.0.0.1:0", "LOG_FORMAT=json",
 	}
+
 	for i, name := range slices.Sorted(maps.Keys(settings)) {
 		switch {
 		case strings.Contains(name, "KAFKA_"), strings.HasSuffix(name, "_URL"):
@@ -162,12 +168,14 @@ func describe(r *kgo.Record) string {
 		}
 		return fmt.Sprintf("%#q", b)
 	}
+
 	var parts []string
 	for _, h := range r.Headers {
 		if !strings.HasPrefix(h.Key, "__debezium.context.") {
 			parts = append(parts, h.Key+"="+show(h.Value))
 		}
 	}
+
 	if r.Key != nil { // any partition is correct without a key
 		parts = append(parts, "partition "+strconv.Itoa(int(r.Partition)))
 	}

@@ -42,6 +42,7 @@ func prepareMessages(t *testing.T, db *harness.Database, properties string) stri
 	if err := os.WriteFile(path, []byte(messageConnector+properties), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	_, report, err := runImport(t, db, path)
 	if err == nil || !createTable.MatchString(report) {
 		t.Fatalf("import without a table: error %v, want its definition in\n%s", err, report)
@@ -59,6 +60,7 @@ func TestImportedMessagesMatchDebezium(t *testing.T) {
 		`{"lines": [{"title": "a", "shelf": {"row": 1}}, {"title": "b", "shelf": {"row": 2}}], "tags": ["x", "y"]}`,
 		`{}`,
 	}
+
 	texts := []string{`"{\"n\": 1.50, \"gone\": null}"`, `"Grüße"`, `""`}
 	const textPayload = "ALTER TABLE outbox_messages ALTER payload TYPE text"
 	for name, c := range map[string]struct {
@@ -82,10 +84,12 @@ func TestImportedMessagesMatchDebezium(t *testing.T) {
 			if c.alter != "" {
 				db.Exec(t, c.alter)
 			}
+
 			settings, report, err := runImport(t, db, path)
 			if err != nil {
 				t.Fatalf("import: %v\n%s", err, report)
 			}
+
 			// Debezium writes no context headers for a message, but byPublisher needs one.
 			config := readConfiguration(t, path)
 			maps.Copy(config, configuration{
@@ -104,6 +108,7 @@ func TestImportedMessagesMatchDebezium(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			const excluded = "only-debezium"
 			emit(false, "outbox", excluded, c.payloads[0])
 			emit(true, "OUTBOX", excluded, c.payloads[0])
@@ -121,6 +126,7 @@ func TestImportedMessagesMatchDebezium(t *testing.T) {
 			if err != nil || len(want) != events || len(all) != events+2 || !slices.Equal(got, want) {
 				t.Errorf("%d events, error %v\nwalrelay:\n%s\nDebezium:\n%s", events, err, strings.Join(got, "\n"), strings.Join(all, "\n"))
 			}
+
 			for _, difference := range []string{"non-transactional", "case-insensitive"} {
 				if !strings.Contains(report, difference) {
 					t.Errorf("the report does not mention %s:\n%s", difference, report)
@@ -134,6 +140,7 @@ func TestImportChecksTheTableOfMessages(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
 	path := prepareMessages(t, db, "")
 	db.Exec(t, "CREATE TABLE books (isbn text)") // in no publication, so Debezium ignores it
+
 	for _, c := range []struct{ change, want string }{
 		{"CREATE PUBLICATION dbz_publication", "does not publish inserts into public.outbox_messages"},
 		{"ALTER PUBLICATION dbz_publication ADD TABLE outbox_messages", ""},

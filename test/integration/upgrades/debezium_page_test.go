@@ -41,10 +41,12 @@ func readPage(t *testing.T, addresses *strings.Replacer) *page {
 		}
 		text = append(text, content...)
 	}
+
 	p := &page{folder: t.TempDir(), blocks: map[string][]string{}, typed: map[string]int{}}
 	if err := os.Symlink(fixture.Build(t), filepath.Join(p.folder, "walrelay")); err != nil {
 		t.Fatal(err)
 	}
+
 	p.environ = []string{"PATH=" + p.folder + ":" + os.Getenv("PATH"), "HTTP_ADDR=127.0.0.1:0", "LOG_FORMAT=json"}
 	parts := heading.Split(addresses.Replace(string(text)), -1)[1:]
 	for i, name := range heading.FindAllStringSubmatch(string(text), -1) {

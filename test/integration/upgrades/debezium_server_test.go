@@ -40,11 +40,13 @@ func TestImportMatchesDebeziumServer(t *testing.T) {
 			} else if err := os.WriteFile(recording, []byte(newLibrary(t).record(t, path)), 0o644); err != nil {
 				t.Fatal(err)
 			}
+
 			l := newLibrary(t)
 			settings, report, err := runImport(t, l.db, path)
 			if err != nil {
 				t.Fatalf("import: %v\n%s", err, report)
 			}
+
 			relay := fixture.Command(t, localEnviron(settings, l.db, l.kafka, l.slot), "run").Ready(t)
 			if got, want := l.publish(t, fixture.Limit), readText(t, recording); got != want {
 				t.Errorf("walrelay:\n%sDebezium Server:\n%s", got, want)
@@ -77,12 +79,14 @@ func (l *library) publish(t *testing.T, startLimit time.Duration) string {
 	t.Helper()
 	l.db.Eventually(fixture.Within(t, startLimit), t, "1", `SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid
 		WHERE state = 'streaming' AND database = current_database()`)
+
 	l.db.Exec(t, strings.ReplaceAll(readText(t, filepath.Join(serverData, "rows.sql")), "ROUTE", l.route))
 	consumer := l.kafka.Consume(t, "library."+l.route)
 	records, err := consumer.Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool { return len(all) >= serverRows })
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var lines []string
 	for _, r := range records {
 		timestamp := "publish time"
@@ -108,19 +112,23 @@ func (l *library) record(t *testing.T, path string) string {
 	if err := os.WriteFile(filepath.Join(dir, "config", "application.properties"), []byte(variableLine.ReplaceAllString(text, "")), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	database, err := url.Parse(l.db.URL())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	password, _ := database.User.Password()
 	args := []string{"-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dquarkus.http.host=127.0.0.1", "-Dquarkus.http.port=0",
 		"-Ddebezium.sink.kafka.producer.bootstrap.servers=" + l.kafka.Brokers()}
+
 	for name, value := range map[string]string{
 		"database.hostname": database.Hostname(), "database.port": database.Port(), "database.dbname": l.db.Name, "database.user": database.User.Username(),
 		"database.password": cmp.Or(password, "unused"), "slot.name": l.slot, "offset.storage.file.filename": "offsets",
 	} {
 		args = append(args, "-Ddebezium.source."+name+"="+value)
 	}
+
 	classPath := filepath.Join(*serverHome, "*") + string(filepath.ListSeparator) + filepath.Join(*serverHome, "lib", "*")
 	cmd := exec.Command(filepath.Join(os.Getenv("JAVA_HOME"), "bin", "java"), append(args, "-cp", classPath, "io.debezium.server.Main")...)
 	log := new(fixture.Log)

@@ -41,6 +41,7 @@ func TestDocumentedCutoverAndRollback(t *testing.T) {
 		if err := w.connect.Kill(); err != nil {
 			t.Fatal(err)
 		}
+
 		w.changes(t, "walrelay, after a Debezium that was killed", math.MaxInt)
 		w.relayAgain(t).Stop(t)
 		if err := w.connect.Start(t.Context()); err != nil {
@@ -55,6 +56,7 @@ func TestDocumentedCutoverAndRollback(t *testing.T) {
 	if err := w.connect.StopConnector(t.Context(), connector); err != nil {
 		t.Fatal(err)
 	}
+
 	w.reads(t, "f")
 	w.changes(t, "walrelay, after a Debezium that was only stopped", w.unconfirmed(t))
 	relay = w.relayAgain(t)
@@ -92,6 +94,7 @@ func (w *world) finish(t *testing.T, relay *fixture.Binary) {
 	committed := w.committed()
 	w.has(t, w.topic(), committed)
 	relay.Stop(t)
+
 	for i, n := range w.verify(t, committed) {
 		t.Logf("%s published %d duplicates", w.publishers[i].by, n)
 		if n > w.publishers[i].allowed {
@@ -160,14 +163,17 @@ func (w *world) switchToMark(t *testing.T, relay *fixture.Binary, by string) *fi
 	w.again(step, 0)
 	w.do(t, step)
 	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT puballtables FROM pg_publication") // still Debezium's default
+
 	w.more(t, w.topic())
 	w.stop(t, relay)
 	if strings.Contains(relay.Log(), "WAL gap") {
 		t.Errorf("the relay reports a gap:\n%s", relay.Log())
 	}
+
 	w.changes(t, by, 0)
 	relay = w.run(t, step)
 	awaitLog(t, relay, "the change from RELAY_AFTER_PUBLISH=keep is complete")
+
 	w.more(t, w.topic())
 	if left := gains.FindAllString(relay.Log(), -1); len(left) > 0 {
 		t.Errorf("doctor still lists %q", left)
@@ -191,6 +197,7 @@ func (w *world) loseSlot(t *testing.T, relay *fixture.Binary) *fixture.Binary {
 	w.stop(t, relay)
 	w.db.Exec(t, "SELECT pg_drop_replication_slot('"+slot+"')")
 	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 100 FROM outbox WHERE published_at IS NULL")
+
 	w.changes(t, "walrelay without its slot", 0)
 	w.again(step, 1)
 	relay = w.run(t, step)
@@ -223,6 +230,7 @@ func (w *world) recoverMovedSlot(t *testing.T, relay *fixture.Binary) *fixture.B
 	t.Helper()
 	const settings = "set -a; . ./relay.env\n"
 	awaitLog(t, relay, `"cause":"slot_moved"`)
+
 	w.stop(t, relay)
 	if out, err := w.enter(t, settings+"RELAY_AFTER_PUBLISH=mark walrelay doctor"); err == nil || !strings.Contains(out, "walrelay slot recover") {
 		t.Errorf("doctor does not refuse mark before the recovery: %v\n%s", err, out)
@@ -230,6 +238,7 @@ func (w *world) recoverMovedSlot(t *testing.T, relay *fixture.Binary) *fixture.B
 	if out, err := w.enter(t, settings+"walrelay slot recover --yes"); err != nil || !strings.Contains(out, "is recovered") {
 		t.Fatalf("slot recover: %v\n%s", err, out)
 	}
+
 	w.changes(t, "walrelay after the recovery", 0)
 	relay = w.relayAgain(t)
 	w.streams(t, relay) // mark is refused until the recovered rows are published
@@ -279,6 +288,7 @@ func (w *world) auditDebezium(t *testing.T) {
 	t.Helper()
 	before := len(w.committed())
 	w.do(t, "Audit")
+
 	// The audit skips rows that are less than a minute old.
 	w.db.Exec(t, "ALTER TABLE outbox ALTER created_at SET DEFAULT clock_timestamp() - interval '5 minutes'")
 	w.write(t)

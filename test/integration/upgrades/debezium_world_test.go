@@ -66,10 +66,12 @@ func startWorker(t *testing.T, settings map[string]string) (*harness.Cluster, *d
 	if err != nil {
 		harness.Skip(t, t.Name(), err.Error())
 	}
+
 	kafka := harness.Kafka(t)
 	if !kafka.Real {
 		harness.Skip(t, t.Name(), "Kafka Connect needs Apache Kafka")
 	}
+
 	worker, err := debezium.New(t.Context(), install, debezium.Options{
 		Brokers: kafka.Brokers(), Settings: settings, Flags: []string{"-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Duser.timezone=UTC"},
 	})
@@ -91,11 +93,13 @@ func newWorld(t *testing.T, workerProperties map[string]string) *world {
 	t.Helper()
 	w := &world{kind: harness.Name(t)}
 	w.kafka, w.connect = startWorker(t, workerProperties)
+
 	for _, program := range []string{"psql", "curl"} {
 		if _, err := exec.LookPath(program); err != nil {
 			harness.Skip(t, t.Name(), program+" is not on the PATH")
 		}
 	}
+
 	server := harness.Fresh(t, harness.NoSync()) // a private server, because the slot names are fixed
 	w.db = &harness.Database{Server: server, Name: "shop"}
 	(&harness.Database{Server: server, Name: "postgres"}).Exec(t, "CREATE DATABASE shop")
@@ -134,6 +138,7 @@ func (w *world) startConnector(t *testing.T, more ...string) {
 	for i := 0; i < len(more); i += 2 {
 		given[more[i]] = more[i+1]
 	}
+
 	properties, err := debezium.Connector(w.db.URL(), "public.outbox", slot, publication, given)
 	if err != nil {
 		t.Fatal(err)
@@ -235,6 +240,7 @@ func (w *world) verify(t *testing.T, committed []oracle.Committed) []int {
 			t.Errorf("a record that is not as the row was: %s", describe(r))
 		}
 	}
+
 	again := make([]int, len(w.publishers))
 	for _, r := range oracle.Verify(t, committed, consumed).Repeated {
 		by := len(w.publishers) - 1
@@ -279,6 +285,7 @@ func (w *world) commit(ctx context.Context, conn *pgx.Conn, writer, number int) 
 			`INSERT INTO outbox (id, aggregatetype, aggregateid, type, payload) VALUES ('%s', '%s', '%s', 'Placed', '{"key": "%[3]s", "number": %d}');`,
 			row.EventID, w.kind, row.Key, number)
 	}
+
 	if _, err := conn.PgConn().Exec(ctx, sql).ReadAll(); err != nil {
 		return err
 	}

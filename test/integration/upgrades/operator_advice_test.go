@@ -60,6 +60,7 @@ func (s *site) apply(file string, f fixture.Finding) string {
 			applied = true
 			continue
 		}
+
 		alternatives := strings.Split(fix.Text, "; or ")
 		if i := slices.IndexFunc(alternatives, printedStep.MatchString); i >= 0 {
 			file = s.applyText(file, alternatives[i])
@@ -79,6 +80,7 @@ func (s *site) applyText(file, text string) string {
 			file += " " + step[1]
 			continue
 		}
+
 		code, output := s.runPrinted(file, step[2])
 		if code != 0 {
 			s.t.Fatalf("with %s, walrelay %s exits with %d. The advice was: %s\n%s", file, step[2], code, text, output)

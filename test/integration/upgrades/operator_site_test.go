@@ -51,6 +51,7 @@ func newExplorer(t *testing.T) *explorer {
 			harness.Skip(t, t.Name(), program+" is not on the PATH")
 		}
 	}
+
 	e := &explorer{kafka: harness.Kafka(t), servers: make(chan *harness.Server, 4), dir: t.TempDir(), seen: map[string]bool{}}
 	for range cap(e.servers) {
 		e.servers <- harness.Fresh(t, harness.NoSync())
@@ -64,10 +65,12 @@ func (e *explorer) roots(t *testing.T) []savedSite {
 	defer s.close()
 	s.db.Exec(t, `CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text DEFAULT 'Order', aggregate_id text DEFAULT '42',
 		event_type text DEFAULT 'Created', payload jsonb)`)
+
 	for _, template := range []string{"template0", "template1"} { // they would be most of each copy
 		s.db.Exec(t, "ALTER DATABASE "+template+" IS_TEMPLATE false")
 		s.db.Exec(t, "DROP DATABASE "+template)
 	}
+
 	s.mustCommand(keepFile, "migrate", "up")
 	b := fixture.Command(t, s.environ(keepFile), "run")
 	fixture.Await(t, "the relay streams", func() bool { return s.atRest(keepFile, b.Log()) })
@@ -92,6 +95,7 @@ func (e *explorer) expand(t *testing.T, depth int, level []savedSite) []savedSit
 			}
 		}
 	})
+
 	for _, from := range level {
 		if err := os.RemoveAll(from.data); err != nil {
 			t.Error(err)
@@ -113,6 +117,7 @@ func (e *explorer) try(t *testing.T, from savedSite, a operatorAction) {
 		s.save(path)
 		return
 	}
+
 	r := s.run(a.file)
 	s.save(path)
 	s.followAdvice(a.file, r)
@@ -146,6 +151,7 @@ func (e *explorer) open(t *testing.T, from savedSite) *site {
 	if err := e.kafka.Client(t).ProduceSync(fixture.Within(t, fixture.Limit), copies...).FirstErr(); err != nil {
 		t.Fatal(err)
 	}
+
 	s.db = &harness.Database{Server: <-e.servers, Name: "postgres"}
 	if from.data != "" {
 		s.whileStopped(localdev.Immediate, func(data string) error {
@@ -198,6 +204,7 @@ func (s *site) save(path string) {
 	if known {
 		return
 	}
+
 	s.t.Log("new state:", saved.state)
 	s.whileStopped(localdev.Fast, func(data string) error { return exec.Command("cp", "-a", data, saved.data).Run() })
 	s.mu.Lock()

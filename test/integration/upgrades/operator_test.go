@@ -85,6 +85,7 @@ func (s *site) run(file string) (r runResult) {
 	if r.publishes != predicted {
 		s.t.Fatalf("with %s, doctor predicts %v, but whether the relay publishes is %v; doctor advises: %v", file, predicted, r.publishes, advice)
 	}
+
 	r.advice = advice
 	if r.publishes && strings.Contains(b.Log(), "slot recover") { // it has found a gap, and continues
 		_, r.advice = s.doctor(file)

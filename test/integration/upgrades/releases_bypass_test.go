@@ -24,6 +24,7 @@ func TestBypassOfTheFifthRelease(t *testing.T) {
 			r.begin(t, fifthRelease).Ready(t)
 			const walsender = "FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid WHERE s.database = current_database()"
 			await("SELECT EXISTS (SELECT " + walsender + " AND r.state <> 'startup') AND EXISTS (SELECT FROM walrelay_state WHERE phase = 'streaming')")
+
 			write()
 			f.Settled(t)
 			f.Confirmed(t)
@@ -34,6 +35,7 @@ func TestBypassOfTheFifthRelease(t *testing.T) {
 				f.DB.Exec(t, `CREATE FUNCTION hang() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(60); RETURN new; END $$;
 					CREATE TRIGGER hang BEFORE UPDATE ON walrelay_state FOR EACH ROW WHEN (old.phase = 'copying' AND new.phase = 'streaming') EXECUTE FUNCTION hang()`)
 			}
+
 			write()
 			f.Settled(t)
 			if phase == "copying" {
@@ -41,6 +43,7 @@ func TestBypassOfTheFifthRelease(t *testing.T) {
 			} else {
 				await("SELECT phase = 'streaming' AND snapshot <> '" + before + "' FROM walrelay_state WHERE shard = " + staterow.Phase)
 			}
+
 			r.runs.Kill(t) // not r.kill, which would excuse duplicates
 			f.DB.Exec(t, "SELECT pg_terminate_backend(pid) "+sleeping)
 			f.DB.Exec(t, "SELECT pg_terminate_backend(pid) "+walsender) // while it waits for a lock, it does not notice the disconnect

@@ -17,17 +17,20 @@ func testDeadLetters(t *testing.T, released program) {
 		r := succession{f: f}
 		r.begin(t, released).Ready(t)
 		load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
+
 		for _, change := range [][2]program{{released, current}, {current, released}} {
 			commit(t, w, "a", "b")
 			fixture.Commit(t, w, poison("a"))
 			fixture.Commit(t, w, poison("b"))
 			commit(t, w, "a", "b", "c")
 			awaitBlocked(t, f, 4)
+
 			fixAndRetry(t, f, change[0], "b")
 			awaitBlocked(t, f, 2)
 			if change[1] == current && mode == "polling" {
 				current.command(t, f, "migrate", "up")
 			}
+
 			r.kill(t)
 			r.begin(t, change[1]).Ready(t)
 			commit(t, w, "a", "b")
@@ -52,13 +55,16 @@ func testUnwrittenLetter(t *testing.T, released program) {
 		if _, err := application.Exec(t.Context(), "BEGIN; LOCK TABLE outbox_dead_letter IN EXCLUSIVE MODE"); err != nil {
 			t.Fatal(err)
 		}
+
 		fixture.Commit(t, w, fixture.Order("b"), poison("a"), fixture.Order("a"), fixture.Order("b"))
 		commit(t, w, "b", "c", "a")
 		f.Events(t, 4)
+
 		r.kill(t)
 		if _, err := application.Exec(t.Context(), "COMMIT"); err != nil {
 			t.Fatal(err)
 		}
+
 		r.begin(t, current)
 		commit(t, w, "a", "b")
 		awaitBlocked(t, f, 4)

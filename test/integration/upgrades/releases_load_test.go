@@ -33,6 +33,7 @@ func combinations() []setting {
 			{"exactly-once", "wal", "delete", true},
 		}
 	}
+
 	var every []setting
 	for _, delivery := range []string{"at-least-once", "exactly-once"} {
 		for _, mode := range []string{"wal", "auto", "polling"} {
@@ -60,10 +61,12 @@ func testUnderLoad(t *testing.T, released program) {
 			if s.migrated {
 				current.command(t, f, "migrate", "up")
 			}
+
 			rounds := 1
 			if *all {
 				rounds = 5
 			}
+
 			for range rounds {
 				for _, kill := range []bool{false, true} {
 					for _, next := range []program{current, released} {

@@ -28,6 +28,7 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 				relay := r.begin(t, p).Ready(t)
 				fixture.Await(t, "the relay streams", func() bool { return strings.Contains(relay.Log(), `"msg":"streaming"`) })
 			}
+
 			migrate := func() {
 				current.command(t, f, "migrate", "up")
 				f.More(t, 50)
@@ -42,6 +43,7 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			stop := startWriter(t, conn, func(n int) (sql, key string) {
 				return []string{
 					"SELECT outbox_emit('Order', $2::text, 'Created', '{}', event_id => $1)",
@@ -54,12 +56,14 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 			if s.migrated {
 				migrate()
 			}
+
 			r.runs.Stop(t)
 			stream(current)
 			f.More(t, 50)
 			if !s.migrated {
 				migrate()
 			}
+
 			for _, next := range []program{released, current} {
 				r.kill(t)
 				if next == fourthRelease { // docs/operate/upgrading-older.md#rollback-with-logical-messages
@@ -69,6 +73,7 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 				stream(next)
 				f.More(t, 50)
 			}
+
 			r.end(t, stop())
 			if n := f.DB.Text(t, "SELECT count(*) FROM outbox_dead_letter"); n != "0" {
 				t.Errorf("%s events became dead letters", n)
@@ -103,6 +108,7 @@ func testMessageRecord(t *testing.T, released program) {
 	if code := refused.Code(t); code == 0 || !strings.Contains(refused.Log(), "has logical messages with the prefix") {
 		t.Fatalf("without the prefix, the relay exits with %d:\n%s", code, refused.Log())
 	}
+
 	relay := fixture.Program(t, current.path(t), f.Environ(), "run").Ready(t)
 	f.Events(t, 2)
 	relay.Stop(t)
@@ -119,6 +125,7 @@ func testMessagesStopIt(t *testing.T, released program) {
 	if released == firstRelease { // with keep, it reads nothing that the relay can write
 		withoutMessages = append(withoutMessages, "RELAY_AFTER_PUBLISH=mark")
 	}
+
 	f.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
 	f.Setenv("REPLICATION_MESSAGE_PREFIX", "outbox")
 	current.command(t, f, "migrate", "up")
@@ -133,6 +140,7 @@ func testMessagesStopIt(t *testing.T, released program) {
 	if old.Running() {
 		old.Kill(t)
 	}
+
 	relay := start()
 	f.Events(t, 1)
 	relay.Stop(t)

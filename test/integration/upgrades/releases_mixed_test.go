@@ -61,6 +61,7 @@ func testMixedDeployment(t *testing.T, released program) {
 			f := newTable(t, released, "wal", "at-least-once")
 			leader.start(t, f)
 			load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
+
 			for range 2 {
 				fixture.Await(t, leader.String()+" is the leader", leader.reachedItsMode)
 				standby.start(t, f) // a relay is ready only after it has competed for the table
@@ -72,6 +73,7 @@ func testMixedDeployment(t *testing.T, released program) {
 				leader, standby = standby, leader
 			}
 			fixture.Await(t, leader.String()+" is the leader again", leader.hasLed)
+
 			f.More(t, 200)
 			committed := load.Stop()
 			f.Settled(t)
@@ -96,6 +98,7 @@ func TestLeaderWithoutKafkaYieldsToAnotherRelease(t *testing.T) {
 			standby := &replica{program: pair[1], mode: "wal"}
 			leader.process = fixture.Program(t, pair[0].path(t), append(f.Environ(), "KAFKA_BROKERS="+unreachable.Addr()), "run")
 			fixture.Await(t, "the relay without Kafka is the leader", leader.hasLed)
+
 			standby.start(t, f)
 			fixture.Await(t, "the standby takes over", standby.hasLed)
 			if log := leader.process.Log(); !strings.Contains(log, "yielding to a standby") {

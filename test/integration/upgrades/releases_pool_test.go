@@ -20,15 +20,18 @@ func testPooledTenants(t *testing.T, released program) {
 	} {
 		f.Setenv(name, value)
 	}
+
 	for i := range tenants {
 		f.DB.Exec(t, fmt.Sprint("CREATE SCHEMA t_", i))
 	}
+
 	current.path(t) // build before the load starts
 	released.command(t, f, "migrate", "up")
 	leader := fixture.Program(t, released.path(t), f.Environ(), "run").Ready(t)
 	stop := startWriter(t, f.DB.Connect(t), func(n int) (sql, key string) {
 		return insertSQL(fmt.Sprintf("t_%d.outbox", n%tenants)), fmt.Sprint(n % (2 * tenants))
 	})
+
 	caughtUp := func() {
 		for i := range tenants {
 			table := fmt.Sprintf("t_%d.outbox", i)
@@ -36,6 +39,7 @@ func testPooledTenants(t *testing.T, released program) {
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(published_at) > 0 FROM "+table+" WHERE id > "+last)
 		}
 	}
+
 	caughtUp()
 	for i, next := range []program{current, released, current} {
 		replica := fixture.Program(t, next.path(t), f.Environ(), "run").Ready(t)
@@ -46,6 +50,7 @@ func testPooledTenants(t *testing.T, released program) {
 		}
 		caughtUp()
 	}
+
 	committed := stop()
 	f.Events(t, len(committed))
 	leader.Stop(t)

@@ -26,12 +26,14 @@ func TestFormerLeaderReturnsAfterAnotherRelease(t *testing.T) {
 func testReturn(t *testing.T, first, second *replica) {
 	const rows = 3
 	f := newTable(t, latestRelease, "wal", "at-least-once")
+
 	// A trigger imitates the locks, because an open transaction would block new slots in the other tests.
 	f.DB.Exec(t, `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE lock_not_available; END';
 		CREATE TRIGGER refuse BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION refuse()`)
 	w := f.Writer(t)
 	first.start(t, f)
 	fixture.Await(t, first.String()+" is the leader", first.reachedItsMode)
+
 	for range rows {
 		fixture.Commit(t, w, fixture.Order("a"))
 	}
@@ -48,6 +50,7 @@ func testReturn(t *testing.T, first, second *replica) {
 	first.process.Continue(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Events(t, rows+2)
+
 	f.DB.Exec(t, "DROP TRIGGER refuse ON outbox")
 	f.Settled(t)
 	first.process.Stop(t)

@@ -21,6 +21,7 @@ func TestAnEarlierReleaseCannotPublishAShardedTable(t *testing.T) {
 					t.Fatalf("walrelay reshard %s: exit code %d", count, code)
 				}
 			}
+
 			reshard("2")
 			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("a"), fixture.Order("b"))

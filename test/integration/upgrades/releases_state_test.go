@@ -31,18 +31,21 @@ func testKilledDuringModeChange(t *testing.T, released program) {
 				f := newTable(t, released, mode, delivery, fixture.Set("REPLICATION_STATUS_INTERVAL", "10s"))
 				load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
 				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 200 FROM outbox")
+
 				f.DB.Exec(t, `CREATE FUNCTION stand_still() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(60); RETURN new; END $$;
 					CREATE TRIGGER stand_still BEFORE INSERT OR UPDATE ON walrelay_state FOR EACH ROW WHEN (new.phase = '`+next+`') EXECUTE FUNCTION stand_still()`)
 				r := succession{f: f}
 				r.begin(t, released)
 				f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
 					"t", "SELECT EXISTS (SELECT "+waits+") OR EXISTS (SELECT FROM walrelay_state WHERE phase = 'streaming')")
+
 				r.kill(t)
 				f.DB.Exec(t, "SELECT pg_terminate_backend(pid) "+waits)
 				f.DB.Exec(t, "DROP TRIGGER stand_still ON walrelay_state")
 				if got := f.DB.Text(t, "SELECT phase FROM walrelay_state WHERE shard = "+staterow.Phase); got != phase {
 					t.Fatalf("phase is %q, want %q", got, phase)
 				}
+
 				for _, next := range []program{current, released} {
 					r.begin(t, next).Ready(t)
 					f.More(t, 200)
@@ -73,6 +76,7 @@ func testLockedRows(t *testing.T, released program) {
 			}
 			published += 20
 		}
+
 		r := succession{f: f}
 		r.begin(t, released).Ready(t)
 		write()
@@ -84,10 +88,12 @@ func testLockedRows(t *testing.T, released program) {
 		if _, err := application.Exec(t.Context(), "BEGIN; SELECT FROM outbox WHERE published_at IS NULL AND id % 2 = 0 FOR UPDATE"); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, next := range []program{released, current, released, current} {
 			if next == current {
 				write()
 			}
+
 			r.begin(t, next).Ready(t)
 			f.Events(t, published)
 			if next == firstRelease || next == secondRelease || delivery == "exactly-once" {
@@ -100,6 +106,7 @@ func testLockedRows(t *testing.T, released program) {
 			}
 			r.kill(t)
 		}
+
 		r.begin(t, current).Ready(t)
 		commit(t, w, "unlocked")
 		f.Events(t, published+1)

@@ -29,15 +29,18 @@ func testTenantsKeepTheirSlots(t *testing.T, released program) {
 			f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Bare()) // the slot budget counts the whole server
 			environ := slices.Concat(f.Environ(), c.settings, []string{"REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "OUTBOX_TABLES=t_*.outbox",
 				"POLLING_INTERVAL=50ms", "ROUTER_TOPIC={service}.events", "ROUTER_HEADERS=tenant={schema}"})
+
 			migrate := func(p program) {
 				if code := fixture.Program(t, p.path(t), environ, "migrate", "up").Code(t); code != 0 {
 					t.Fatalf("%s: migrate up: exit code %d", p, code)
 				}
 			}
+
 			schemas := []string{"t_a", "t_a-b", "t_a_b", "t_z"} // two derive the same name
 			for _, schema := range schemas {
 				f.DB.Exec(t, fmt.Sprintf("CREATE SCHEMA %q", schema))
 			}
+
 			migrate(released)
 			written := 0 // for each tenant
 			write := func() {
@@ -48,6 +51,7 @@ func testTenantsKeepTheirSlots(t *testing.T, released program) {
 				f.DB.Exec(t, sql)
 				written++
 			}
+
 			const namesSQL = `SELECT concat_ws('; ', (SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots WHERE NOT temporary),
 				(SELECT string_agg(pubname || '=' || schemaname, ' ' ORDER BY pubname) FROM pg_publication_tables))`
 			var names string
@@ -55,6 +59,7 @@ func testTenantsKeepTheirSlots(t *testing.T, released program) {
 				if i == 2 { // the first run of the new version has no migration
 					migrate(current)
 				}
+
 				relay := fixture.Program(t, p.path(t), environ, "run")
 				fixture.Await(t, "the streams", func() bool { return strconv.Itoa(strings.Count(relay.Log(), `"msg":"streaming"`)) == c.slots })
 				write()
@@ -62,18 +67,21 @@ func testTenantsKeepTheirSlots(t *testing.T, released program) {
 				if i == 0 {
 					names = f.DB.Text(t, namesSQL)
 				}
+
 				write() // in flight during the shutdown
 				relay.Stop(t)
 				write()
 				if got := f.DB.Text(t, namesSQL); got != names {
 					t.Fatalf("run %d, %s: the slots and publications are %s, want %s", i+1, p, got, names)
 				}
+
 				for _, alarm := range []string{"WAL gap", "pipeline failed", "slot created"} {
 					if i > 0 && strings.Contains(relay.Log(), alarm) {
 						t.Errorf("run %d, %s, logged %q", i+1, p, alarm)
 					}
 				}
 			}
+
 			fixture.Program(t, current.path(t), environ, "run")
 			write() // follows any duplicate, because all events share a key
 			last := strconv.Itoa(written - 1)
@@ -85,10 +93,12 @@ func testTenantsKeepTheirSlots(t *testing.T, released program) {
 					got[tenant] = append(got[tenant], string(r.Value))
 				}
 			}
+
 			var want []string
 			for n := range written {
 				want = append(want, strconv.Itoa(n))
 			}
+
 			for _, schema := range schemas {
 				if !slices.Equal(got[schema], want) {
 					t.Errorf("%s has the events %v, want %v", schema, got[schema], want)

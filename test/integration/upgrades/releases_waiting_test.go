@@ -21,6 +21,7 @@ func testWaitingRows(t *testing.T, released program) {
 			r.begin(t, released).Ready(t)
 			load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 3, Mixed: true})
 			f.More(t, 20)
+
 			for _, change := range [][2]program{{released, current}, {current, released}} {
 				before := change[0]
 				after := change[1]
@@ -35,6 +36,7 @@ func testWaitingRows(t *testing.T, released program) {
 					}
 					commit(t, w, "a") // the released version writes to the migrated table
 				}
+
 				r.runs.Stop(t)
 				if after != current || !s.migrated {
 					commit(t, w, "a")
@@ -44,6 +46,7 @@ func testWaitingRows(t *testing.T, released program) {
 				if after == released { // 1162333 reorders a large release if this is set
 					f.Setenv("ROUTER_HEADERS", "")
 				}
+
 				r.begin(t, after).Ready(t)
 				commit(t, w, "a", "b")
 				awaitWaiting(t, f, "= 4", "letter_reason <> 'paused'")

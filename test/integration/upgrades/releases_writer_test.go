@@ -25,6 +25,7 @@ func startWriter(t *testing.T, conn *pgx.Conn, next func(n int) (sql, key string
 				t.Errorf("%s: %v", sql, err)
 				return
 			}
+
 			committed = append(committed, event)
 			select {
 			case <-ctx.Done():
@@ -32,6 +33,7 @@ func startWriter(t *testing.T, conn *pgx.Conn, next func(n int) (sql, key string
 			}
 		}
 	}()
+
 	stop = func() []oracle.Committed {
 		cancel()
 		<-done

@@ -58,12 +58,14 @@ func TestRestoreUnderAnotherName(t *testing.T) {
 			if c.before != nil {
 				c.before(in)
 			}
+
 			in.restoreUnderAnotherName()
 			fix := in.expectRefusal(reason)
 			choices := serviceChoice.FindAllStringSubmatch(fix, -1)
 			if len(choices) != 2 || choices[0][1] != in.Service || choices[1][1] != strings.ReplaceAll(in.DB.Name, "_", "-") {
 				t.Fatalf("the fix is %q", fix)
 			}
+
 			unset := in.set(choices[0][0])
 			in.publishOne()
 			in.awaitEvents() // on the topics of the first database

@@ -22,14 +22,17 @@ func TestRefusedReplicaStopsTheRollout(t *testing.T) {
 			leader := in.start()
 			in.write()
 			in.awaitEvents()
+
 			restore := in.set(change)
 			replica := in.Binary(t)
 			fixture.Await(t, "the replica is unfit", func() bool { return strings.Contains(replica.Log(), "this standby cannot take over") })
+
 			in.write()
 			leader.Stop(t)
 			if code := replica.Code(t); code != 1 || strings.Count(replica.Log(), reason) < 2 {
 				t.Errorf("exit code %d; want 1, and %q both from the standby and at its exit", code, reason)
 			}
+
 			restore()
 			leader = in.start()
 			in.write()
@@ -52,6 +55,7 @@ func TestRenamingTheSlot(t *testing.T) {
 	if out := in.command(1, "reshard", "2"); !strings.Contains(out, in.expand(otherSlot)) {
 		t.Errorf("walrelay reshard does not report the slot:\n%s", out)
 	}
+
 	fix := in.expectRefusal(otherSlot)
 	in.await("0", "SELECT count(*) FROM pg_replication_slots WHERE active AND database = current_database()")
 	in.applyFix(fix, "SELECT pg_catalog.")
@@ -70,6 +74,7 @@ func TestChangingThePublication(t *testing.T) {
 	restore := in.set("REPLICATION_PUBLICATION=next")
 	in.command(0, "migrate", "up")
 	in.expectRefusal("may be newer")
+
 	restore()
 	relay := in.start()
 	in.Confirmed(t)

@@ -67,6 +67,7 @@ func TestLeavingKeepWaitsForALockedRow(t *testing.T) {
 	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox WHERE payload = '1' FOR UPDATE"); err != nil {
 		t.Fatal(err)
 	}
+
 	in.set(toMark)
 	relay := in.start()
 	in.write()
@@ -75,10 +76,12 @@ func TestLeavingKeepWaitsForALockedRow(t *testing.T) {
 		s := relay.Status(t)
 		return len(s.ToDo) == 1 && strings.Contains(s.ToDo[0].Text, "keep is in progress") && s.Ready && s.Pending != nil && *s.Pending == 0
 	})
+
 	relay.Kill(t)
 	if _, err := locker.Exec(t.Context(), "ROLLBACK"); err != nil {
 		t.Fatal(err)
 	}
+
 	relay = in.start()
 	in.await("0", storedKeeps+"'outbox'")
 	in.await("0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
@@ -91,9 +94,11 @@ func TestLeavingKeepIsRefusedAfterAGap(t *testing.T) {
 	t.Parallel()
 	in := publishWithKeep(t, "")
 	in.await("1", "SELECT count(pg_drop_replication_slot(slot_name)::text) FROM pg_replication_slots WHERE NOT active AND database = current_database()")
+
 	in.write()
 	in.DB.Exec(t, "UPDATE outbox SET published_at = now()")
 	in.set(toMark)
+
 	for range 2 { // the first relay finds the gap, and the second its record
 		relay := in.Binary(t)
 		if code := relay.Code(t); code != 1 || !strings.Contains(relay.Log(), "slot recover") || !strings.Contains(relay.Log(), leftKeep) {
@@ -133,6 +138,7 @@ func TestLeavingKeepWritesDeadLettersSynchronously(t *testing.T) {
 	if _, err := in.DB.Connect(t).Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil { // delays the change
 		t.Fatal(err)
 	}
+
 	in.set(toMark + " ROUTER_TOPIC_ALLOW=none")
 	in.start()
 	in.write()

@@ -50,6 +50,7 @@ func (in *installation) set(settings string) (restore func()) {
 			in.Setenv(name, value)
 		}
 	}
+
 	changes := strings.Fields(in.expand(settings))
 	assign(changes)
 	return func() {
@@ -150,11 +151,13 @@ func (in *installation) expectRefusal(reason string) (fix string) {
 	} else if code := b.Code(in.t); code != 1 {
 		in.t.Errorf("exit code %d, want 1", code)
 	}
+
 	findings := in.Doctor(in.t)
 	i := slices.IndexFunc(findings, func(f fixture.Finding) bool { return f.Status == "fail" && strings.Contains(f.Text, reason) })
 	if i < 0 {
 		in.t.Fatalf("doctor does not fail with %q: %v", reason, findings)
 	}
+
 	for _, step := range findings[i].Fix {
 		fix += step.Text
 	}

@@ -94,6 +94,7 @@ func TestEveryOutcomeIsExercised(t *testing.T) {
 			untested[s.Name+" is "+string(outcome)] = true
 		}
 	}
+
 	for _, c := range changes {
 		for assignment := range strings.FieldsSeq(c.to) {
 			name, _, _ := strings.Cut(assignment, "=")
@@ -104,6 +105,7 @@ func TestEveryOutcomeIsExercised(t *testing.T) {
 			untested[key] = false
 		}
 	}
+
 	for key, missing := range untested {
 		if missing {
 			t.Errorf("no case shows that a change of %s", key)
@@ -159,10 +161,12 @@ func (c change) exercise(in *installation) {
 	relay = in.start()
 	in.write()
 	in.awaitDeadLetters("3")
+
 	retry := []string{"dead-letter", "retry"}
 	if c.setting() == "OUTBOX_TABLES" {
 		retry = append(retry, "--pipeline", "public.outbox")
 	}
+
 	in.command(0, retry...)
 	in.write()
 	in.awaitEvents()

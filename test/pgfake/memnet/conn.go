@@ -41,6 +41,7 @@ func (c *Conn) Close() error {
 	if closed {
 		return c.wrap("close", errClosed)
 	}
+
 	c.out.end()
 	c.in.abandon()
 	c.link.closed()

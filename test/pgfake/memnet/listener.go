@@ -28,6 +28,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 	if l.closed {
 		return nil, &net.OpError{Op: "accept", Net: "tcp", Addr: l.Addr(), Err: errClosed}
 	}
+
 	c := l.queue[0]
 	l.queue = l.queue[1:]
 	return c, nil
@@ -58,6 +59,7 @@ func (l *Listener) Close() error {
 		l.mu.Unlock()
 		return &net.OpError{Op: "close", Net: "tcp", Addr: l.Addr(), Err: errClosed}
 	}
+
 	l.closed = true
 	queue := l.queue
 	l.queue = nil

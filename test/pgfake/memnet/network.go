@@ -70,6 +70,7 @@ func (n *Network) Listen(_, address string) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listen on %s: %w", address, err)
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if at.Port() == 0 {
@@ -79,6 +80,7 @@ func (n *Network) Listen(_, address string) (net.Listener, error) {
 	if _, taken := n.listeners[at.String()]; taken {
 		return nil, fmt.Errorf("listen on %s: address in use", at)
 	}
+
 	l := &Listener{network: n, addr: at}
 	l.cond.L = &l.mu
 	n.listeners[at.String()] = l
@@ -131,6 +133,7 @@ func (n *Network) dial(ctx context.Context, host, address string) (net.Conn, err
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+
 	to, err := parseAddr(address)
 	if err != nil {
 		return nil, fmt.Errorf("dial %s: %w", address, err)
@@ -160,6 +163,7 @@ func (n *Network) dial(ctx context.Context, host, address string) (net.Conn, err
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: remote, Err: err}
 		}
 	}
+
 	server := &Conn{link: link, in: link.toServer, out: link.toClient, local: remote, remote: local}
 	n.mu.Lock()
 	n.links[link] = struct{}{}

@@ -27,10 +27,12 @@ func pair(t *testing.T, n *memnet.Network) (client, server *memnet.Conn) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c, err := n.From("10.0.0.9")(context.Background(), "tcp", l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
@@ -61,6 +63,7 @@ func TestBytesArriveInOrderThroughASmallBuffer(t *testing.T) {
 			}
 			_ = client.Close()
 		})
+
 		got, err := io.ReadAll(server)
 		wg.Wait()
 		if err != nil || !bytes.Equal(got, want) {
@@ -88,6 +91,7 @@ func TestDeadlines(t *testing.T) {
 		if _, err := client.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(began) != 3*time.Second {
 			t.Fatalf("read: %v after %v", err, time.Since(began))
 		}
+
 		// A new deadline applies to a blocked call, and an expired one leaves the connection
 		// usable.
 		_ = client.SetReadDeadline(time.Time{})
@@ -95,6 +99,7 @@ func TestDeadlines(t *testing.T) {
 		if _, err := client.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("read: %v", err)
 		}
+
 		_ = client.SetReadDeadline(time.Time{})
 		if _, err := server.Write([]byte("ab")); err != nil {
 			t.Fatal(err)
@@ -102,6 +107,7 @@ func TestDeadlines(t *testing.T) {
 		if n, err := client.Read(make([]byte, 9)); n != 2 || err != nil {
 			t.Fatalf("read %d, %v", n, err)
 		}
+
 		_ = client.SetWriteDeadline(time.Now().Add(time.Second))
 		wrote, err := client.Write([]byte("123456"))
 		var ne net.Error
@@ -119,11 +125,13 @@ func TestCutDeliversExactlyTheBytesBefore(t *testing.T) {
 			if _, err := server.Write([]byte("lost")); err != nil {
 				t.Fatal(err)
 			}
+
 			client.Link().CutAfter(memnet.ToServer, at)
 			n, err := client.Write(msg)
 			if int64(n) != at || !errors.Is(err, syscall.ECONNRESET) {
 				t.Fatalf("write: %d, %v; cut at %d", n, err, at)
 			}
+
 			got, err := io.ReadAll(server)
 			if int64(len(got)) != at || !errors.Is(err, syscall.ECONNRESET) {
 				t.Fatalf("read %q, %v; cut at %d", got, err, at)
@@ -142,6 +150,7 @@ func TestStalledLinkHidesEvenTheEnd(t *testing.T) {
 		if _, err := client.Write([]byte("late")); err != nil {
 			t.Fatal(err)
 		}
+
 		_ = client.Close()
 		_ = server.SetReadDeadline(time.Now().Add(time.Hour))
 		if _, err := server.Read(make([]byte, 9)); !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -150,6 +159,7 @@ func TestStalledLinkHidesEvenTheEnd(t *testing.T) {
 		if _, err := server.Write([]byte("into the void")); err != nil {
 			t.Fatalf("write on a stalled link: %v", err)
 		}
+
 		_ = server.SetReadDeadline(time.Time{})
 		client.Link().Resume()
 		got, err := io.ReadAll(server)
@@ -184,6 +194,7 @@ func TestRefuseAndReset(t *testing.T) {
 	if _, err := n.DialContext(ctx, "tcp", "10.0.0.1:5432"); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Fatalf("nobody listens: %v", err)
 	}
+
 	l, err := n.Listen("tcp", "10.0.0.1:5432")
 	if err != nil {
 		t.Fatal(err)
@@ -191,23 +202,28 @@ func TestRefuseAndReset(t *testing.T) {
 	if _, err := n.Listen("tcp", "10.0.0.1:5432"); err == nil {
 		t.Fatal("two listeners at one address")
 	}
+
 	l.(*memnet.Listener).Refuse(true)
 	if _, err := n.DialContext(ctx, "tcp", "10.0.0.1:5432"); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Fatalf("refused: %v", err)
 	}
+
 	l.(*memnet.Listener).Refuse(false)
 	c, err := n.DialContext(ctx, "tcp", "10.0.0.1:5432")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_ = l.Close() // resets c, which was never accepted
 	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Fatalf("read: %v", err)
 	}
+
 	_ = c.Close()
 	if err := c.Close(); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("second Close: %v", err)
 	}
+
 	n.OnDial(func(*memnet.Link) error { return syscall.ETIMEDOUT })
 	if l, err = n.Listen("tcp", ":0"); err != nil {
 		t.Fatal(err)

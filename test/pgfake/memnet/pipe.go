@@ -66,6 +66,7 @@ func (p *pipe) setDeadline(d *deadline, at time.Time) {
 		d.timer.Stop()
 		d.timer = nil
 	}
+
 	d.at = at
 	if !at.IsZero() && !p.over(d) {
 		d.timer = time.AfterFunc(time.Until(at), p.wake)
@@ -87,6 +88,7 @@ func (p *pipe) read(b []byte) (int, error) {
 		case len(b) == 0:
 			return 0, nil
 		}
+
 		if !p.stalled {
 			if n := p.takeLocked(b); n > 0 {
 				p.cond.Broadcast()
@@ -108,6 +110,7 @@ func (p *pipe) takeLocked(b []byte) int {
 		if !c.at.IsZero() && time.Now().Before(c.at) {
 			break
 		}
+
 		k := copy(b[n:], c.b[c.r:])
 		n += k
 		c.r += k
@@ -149,12 +152,14 @@ func (p *pipe) write(b []byte) (n int, cut bool, err error) {
 		case len(b) == 0:
 			return n, false, nil
 		}
+
 		if room := p.limit - p.size; room > 0 {
 			k := min(room, len(b))
 			if p.budget >= 0 {
 				k = int(min(int64(k), p.budget))
 				p.budget -= int64(k)
 			}
+
 			p.putLocked(b[:k])
 			n = n + k
 			b = b[k:]
@@ -174,6 +179,7 @@ func (p *pipe) putLocked(b []byte) {
 		at = time.Now().Add(p.latency)
 		time.AfterFunc(p.latency, p.wake)
 	}
+
 	p.size += len(b)
 	p.passed += int64(len(b))
 	if k := len(p.chunks); k > 0 && p.chunks[k-1].at.Equal(at) {

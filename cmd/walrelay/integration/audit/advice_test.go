@@ -13,6 +13,7 @@ func TestAdviceReplaysManyMissingEventsInOrder(t *testing.T) {
 	t.Parallel()
 	const uuidIDs = "ALTER TABLE outbox ALTER id DROP IDENTITY; " +
 		"ALTER TABLE outbox ALTER id TYPE uuid USING gen_random_uuid(), ALTER id SET DEFAULT gen_random_uuid()"
+
 	for name, change := range map[string]string{
 		"integer ids":  "SELECT",
 		"uuid ids":     uuidIDs + ", ALTER created_at SET DEFAULT clock_timestamp()",

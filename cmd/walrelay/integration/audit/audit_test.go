@@ -21,6 +21,7 @@ func run(t *testing.T, f *fixture.Fixture, code int, args ...string) (r audit.Re
 	if got := b.Code(t); got != code {
 		t.Fatalf("audit %v exited with code %d, want %d:\n%s", args, got, code, b.Log())
 	}
+
 	text := b.Log()
 	if err := json.Unmarshal([]byte(text[strings.Index(text, "{"):]), &r); err != nil {
 		t.Fatalf("%v:\n%s", err, text)
@@ -67,6 +68,7 @@ func TestFindsMissingDuplicateAndReorderedEvents(t *testing.T) {
 			t.Fatal(b.Log())
 		}
 	}
+
 	r = run(t, f, 0)
 	if r.Missing != 0 || r.OutOfOrder != 1 || len(r.Examples.OutOfOrder) != 1 ||
 		r.Examples.OutOfOrder[0].EventID != lost[1] || r.Examples.OutOfOrder[0].After != lost[0] {
@@ -90,6 +92,7 @@ func TestCustomTable(t *testing.T) {
 		fixture.Set("ROUTER_TOPIC", "{service}.{aggregate}"), fixture.Set("OUTBOX_TABLE", "public.messages"), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"),
 		fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "body.kind"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_ID", "owner"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "-"),
 		fixture.Set("OUTBOX_COLUMN_PAYLOAD", "body"), fixture.Set("OUTBOX_PENDING", "status=NEW"), fixture.Set("OUTBOX_PUBLISHED", "status=SENT"))
+
 	f.DB.Exec(t, `CREATE TABLE messages (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), owner text, body jsonb, `+
 		`status text NOT NULL DEFAULT 'NEW', created_at timestamptz NOT NULL DEFAULT clock_timestamp())`)
 	f.DB.Exec(t, `INSERT INTO messages (owner, body) SELECT 'k' || n % 7, '{"kind": "Parcel"}' FROM generate_series(1, 300) n`)

@@ -68,6 +68,7 @@ func TestComparesContentInEveryFormat(t *testing.T) {
 		io.WriteString(w, `{"subject": "s", "id": 7, "version": 1, "schemaType": "JSON", "schema": "{}"}`)
 	}))
 	t.Cleanup(registry.Close)
+
 	for name, settings := range map[string][]string{
 		"exactly-once":     {"RELAY_DELIVERY", "exactly-once"},
 		"registry":         {"ROUTER_SCHEMA_REGISTRY_URL", registry.URL},
@@ -91,6 +92,7 @@ func TestComparesContentInEveryFormat(t *testing.T) {
 			lose(t, f, "lost")
 			r := run(t, f, 1)
 			wantCounts(t, r, audit.Counts{Rows: 22, Found: 19, Missing: 1, Mismatched: 2, Repeated: 1})
+
 			differs := map[string]string{}
 			for _, e := range r.Examples.Mismatched {
 				differs[e.RowID] = e.Differs
@@ -119,6 +121,7 @@ func TestComparesPartitions(t *testing.T) {
 	if _, err := kadm.NewClient(f.Kafka.Client(t)).CreatePartitions(t.Context(), 2, f.Service+".events"); err != nil {
 		t.Fatal(err)
 	}
+
 	publish(t, f, insert(100, "n", "'{}'"))
 	if r := run(t, f, 0); r.Found != 200 || r.Repartitioned == 0 || r.Unverified != r.Repartitioned {
 		t.Errorf("after adding partitions: %+v", r)
@@ -132,6 +135,7 @@ func TestFailsIfSettingsDoNotDescribeTheRecords(t *testing.T) {
 	publish(t, f, insert(3, "n", "'{}'"))
 	registry := httptest.NewServer(http.NotFoundHandler())
 	defer registry.Close()
+
 	f.Setenv("ROUTER_SCHEMA_REGISTRY_URL", registry.URL) // the records have no schema id
 	wantCounts(t, run(t, f, 1), audit.Counts{Rows: 3, Mismatched: 3})
 	f.Setenv("ROUTER_TOPIC_ALLOW", "other.*")
@@ -176,6 +180,7 @@ func TestEditedDeadLetterIsComparedAsPublished(t *testing.T) {
 				`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', '1', 'Placed', '{}', 'not valid');`+insert(2, "n", "'{}'"))
 			f.Settled(t)
 			wantCounts(t, run(t, f, 0), audit.Counts{Rows: 1, Found: 1})
+
 			f.DB.Exec(t, `UPDATE outbox_dead_letter SET topic = null, payload = '{"fixed": true}' WHERE id = 1`)
 			command(t, f, "dead-letter", "retry")
 			wantCounts(t, run(t, f, 0, "--strict"), audit.Counts{Rows: 3, Found: 3})
@@ -190,6 +195,7 @@ func TestRunsWithoutTemporaryFiles(t *testing.T) {
 	publish(t, f, insert(70_000, "n % 1000", "'{}'"))
 	lose(t, f, "7")
 	f.DB.Exec(t, insert(1, "'pending'", "'{}'"))
+
 	for _, dir := range []string{t.TempDir(), t.TempDir() + "/absent"} {
 		f.Setenv("TMPDIR", dir)
 		r := run(t, f, 1)

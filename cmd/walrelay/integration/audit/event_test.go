@@ -50,11 +50,13 @@ func TestWhereIsMyEvent(t *testing.T) {
 	blocked := insertEvent(t, f, "c", "topic", "NULL")
 	discarded := insertEvent(t, f, "d", "topic", "'not a topic'")
 	f.Settled(t)
+
 	for _, args := range [][]string{{"dead-letter", "discard", "--yes", "--event-id", discarded}, {"pause", "--topic", f.Service + ".paused"}} {
 		if code, text := execute(t, f, args...); code != 0 {
 			t.Fatal(text)
 		}
 	}
+
 	paused := insertEvent(t, f, "e", "topic", "'"+f.Service+".paused'")
 	f.Settled(t)
 	r.Stop(t)
@@ -70,6 +72,7 @@ func TestWhereIsMyEvent(t *testing.T) {
 			t.Errorf("got %+v, want %+v", got.Locations, at)
 		}
 	}
+
 	find(t, f, missing, audit.Missing)
 	if got := find(t, f, changed, audit.Mismatched); got.Differs != "value" {
 		t.Errorf("got %+v", got)
@@ -86,6 +89,7 @@ func TestWhereIsMyEvent(t *testing.T) {
 	if got := find(t, f, poison, audit.DeadLettered); !strings.Contains(got.Error, "not a topic") {
 		t.Errorf("got %+v", got)
 	}
+
 	find(t, f, blocked, audit.Blocked)
 	if _, text := execute(t, f, "audit", "--event-id", blocked); !strings.Contains(text, "walrelay dead-letter show "+poison) {
 		t.Errorf("the text does not name the dead letter:\n%s", text)
@@ -105,6 +109,7 @@ func TestEventOfAKeptRowIsPendingUntilTheSlotPassesIt(t *testing.T) {
 	find(t, f, old, audit.Pending)
 	f.Relay(t).Ready(t)
 	f.Events(t, 1)
+
 	find(t, f, old, audit.OnKafka)
 	fixture.Await(t, "the skipped row is missing", func() bool { // it is pending for as long as the slot lags
 		_, text := execute(t, f, "audit", "--event-id", skipped)
@@ -124,11 +129,13 @@ func TestBinaryKeyIsPublishedByteForByte(t *testing.T) {
 				('Order', '1', 'Placed', '1', '\x00ff5c', 'not a topic'), ('Order', '2', 'Placed', '2', '\x00ff5c', NULL),
 				('Order', '3', 'Placed', '3', '', NULL), ('Order', '4', 'Placed', '4', NULL, NULL), ('Order', '5', 'Placed', '5', 'order-42', NULL)`)
 			f.Settled(t)
+
 			find(t, f, f.DB.Text(t, "SELECT event_id FROM outbox WHERE payload = '2'"), audit.Blocked)
 			f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL; UPDATE outbox SET topic = NULL")
 			if code, text := execute(t, f, "dead-letter", "retry"); code != 0 {
 				t.Fatal(text)
 			}
+
 			want := map[string]string{"1": "\x00\xff\\", "2": "\x00\xff\\", "3": "", "4": "4", "5": "order-42"}
 			for _, record := range f.Events(t, len(want)) {
 				if record.Key == nil || string(record.Key) != want[string(record.Value)] {
@@ -164,6 +171,7 @@ func TestAuditOfOneAggregate(t *testing.T) {
 	if code, text := execute(t, f, "audit", "--aggregate-id", "45"); code != 0 || !strings.Contains(text, "1  published") {
 		t.Errorf("want only the delivered event of another aggregate, got exit code %d:\n%s", code, text)
 	}
+
 	for _, args := range [][]string{{"audit", "--aggregate-id", ""}, {"audit", "--aggregate-id", "45", "--event-id", missing}} {
 		if code, text := execute(t, f, args...); code != 2 {
 			t.Errorf("%q: want a usage error, got exit code %d:\n%s", args, code, text)

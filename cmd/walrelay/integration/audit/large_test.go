@@ -26,6 +26,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("publishes many events")
 	}
+
 	events := 20_000
 	if text := os.Getenv(envEvents); text != "" {
 		var err error
@@ -33,10 +34,12 @@ func TestMemoryIsBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	// With zstd, a fetch decompresses to many times its size, which stresses the memory limit.
 	f := fixture.New(t, fixture.Set("KAFKA_COMPRESSION", "zstd"))
 	began := time.Now()
 	relay := f.Relay(t).Ready(t)
+
 	const piece = 50_000
 	for left := events; left > 0; left -= piece {
 		f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
@@ -61,6 +64,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	peak := make(chan int64)
 	// Sample the audit's memory while it runs. The maxrss that wait reports would include this test
 	// process, from which the audit was forked.
@@ -79,6 +83,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	if err := cmd.Wait(); err != nil {
 		t.Fatalf("%v\n%s", err, out.Bytes())
 	}
+
 	took := time.Since(began)
 	memory := <-peak
 	var r audit.Report
@@ -88,6 +93,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	if r.Found != int64(events) || r.Missing+r.OutOfOrder != 0 {
 		t.Errorf("of %d events: %+v", events, r)
 	}
+
 	const most = 64 << 20
 	t.Logf("an audit takes %v, %v of CPU and %d MiB",
 		took.Round(time.Millisecond), (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Round(time.Millisecond), memory>>20)
@@ -104,6 +110,7 @@ func consume(t *testing.T, f *fixture.Fixture, events int) (read int) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	for ctx := fixture.Within(t, 5*time.Minute); read < events; {
 		fetches := client.PollFetches(ctx)
 		if err := fetches.Err(); err != nil {

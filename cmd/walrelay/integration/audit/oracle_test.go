@@ -13,11 +13,13 @@ func TestAgreesWithTheOracle(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 5})
+
 	for range 3 {
 		r := f.Binary(t).Ready(t)
 		f.More(t, 200)
 		r.Kill(t)
 	}
+
 	committed := load.Stop()
 	r := f.Relay(t).Ready(t)
 	f.Settled(t)

@@ -56,12 +56,14 @@ func TestCompactionExplainsOnlySupersededEvents(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer broker.Close()
+
 	f := newFixture(t, "KAFKA_BROKERS", broker.ListenAddrs()[0],
 		"KAFKA_TOPIC_PARTITIONS", "1", "KAFKA_TOPIC_CONFIG", "cleanup.policy=compact,delete.retention.ms=0")
 	publish(t, f, insert(3, "'a'", "'{}'")+insert(1, "'erased'", "'{}'")+insert(1, "'erased'", "null"))
 	publish(t, f, insert(1, "'b'", "'{}'"))
 	broker.Compact()
 	wantCounts(t, run(t, f, 0), audit.Counts{Rows: 6, Found: 2, Unknown: 4})
+
 	run(t, f, 1, "--strict")
 	lose(t, f, "a")
 	lose(t, f, "never seen")

@@ -15,6 +15,7 @@ func TestAuditAppliesTheRowFilterOfEachOutbox(t *testing.T) {
 	if f.DB.Text(t, "SELECT current_setting('server_version_num')::int < 150000") == "t" {
 		harness.Skip(t, t.Name(), "row filters need PostgreSQL 15")
 	}
+
 	for _, c := range []struct{ table, publication string }{{"outbox", "walrelay"}, {"invoice_outbox", "walrelay_invoice_outbox"}} {
 		f.Setenv("OUTBOX_TABLE", c.table)
 		if code, text := execute(t, f, "migrate", "up"); code != 0 {

@@ -19,6 +19,7 @@ func TestScanAdaptsToLargeRows(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, err := reader.Open(t.Context(), outbox)
 	if err != nil {
 		t.Fatal(err)

@@ -24,6 +24,7 @@ func TestEventsOfAnEarlierPublisher(t *testing.T) {
 		return f.DB.Text(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, created_at, published_at) `+
 			`VALUES ('Order', '%s', 'Placed', '{"a": 1.50, "case": %d}', %s, %s) RETURNING event_id`, key, value, created, published))
 	}
+
 	beforeCutover := "'" + f.DB.Text(t, "SELECT now()") + "'"
 	marked := func(key string, value int) string { return row(key, value, "now()", beforeCutover) }
 	sendAt := func(at time.Time, key string, value int) {
@@ -85,11 +86,13 @@ func TestEventsOfAnEarlierPublisher(t *testing.T) {
 	for _, e := range got.Examples.Missing {
 		missing = append(missing, e.Key)
 	}
+
 	slices.Sort(lost)
 	slices.Sort(missing)
 	if !slices.Equal(missing, lost) || got.Unknown != 5 || got.Rows != got.Found+got.Missing+got.Unknown {
 		t.Errorf("missing are %q, want %q: %+v", missing, lost, got)
 	}
+
 	for _, args := range [][]string{{"audit"}, {"audit", "--event-id", afterCutover}} {
 		_, text := execute(t, f, args...)
 		before, _, advises := strings.Cut(strings.Join(strings.Fields(text), " "), "walrelay replay")
@@ -116,6 +119,7 @@ func TestMarksWithoutATimeZone(t *testing.T) {
 				f.DB.Exec(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) "+
 					"VALUES ('Order', '%[1]s', 'Placed', '%[1]s', %[2]s)", key, mark))
 			}
+
 			insertWithForeignRecord := func(key, offset string) {
 				insert(key, "now() AT TIME ZONE 'UTC' + interval '"+offset+"'")
 				if err := client.ProduceSync(t.Context(), &kgo.Record{Topic: topic, Key: []byte(key), Value: []byte(key)}).FirstErr(); err != nil {
@@ -138,6 +142,7 @@ func TestMarksWithoutATimeZone(t *testing.T) {
 			insertWithForeignRecord("inserted later", "0 hours")
 			f.DB.Exec(t, `UPDATE outbox SET published_at = published_at + interval '2 days' WHERE payload = 'marked days later';
 				UPDATE outbox SET published_at = (SELECT published_at FROM outbox WHERE payload = 'relay') WHERE payload = 'in the first batch'`)
+
 			var missing []string
 			for _, e := range run(t, f, 1).Examples.Missing {
 				missing = append(missing, e.Key)

@@ -48,6 +48,7 @@ func adopt(t *testing.T, mode, ddl string) (*fixture.Fixture, inspect.Report) {
 	if err := json.Unmarshal([]byte(run(t, f, "inspect", "outbox", "--json")), &report); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, s := range report.Settings {
 		if s.Question == "" {
 			f.Setenv(s.Name, s.Value)
@@ -79,6 +80,7 @@ func TestOrderAdviceGivesInsertionOrder(t *testing.T) {
 			}
 			contains(t, run(t, f, "doctor"), "cannot always keep insertion order", "walrelay migrate mark")
 			contains(t, run(t, f, "inspect", "outbox", "--env"), "walrelay migrate mark", "walrelay migrate up # as the")
+
 			relay := f.Relay(t).Ready(t)
 			f.DB.Exec(t, "INSERT INTO outbox (payload) VALUES ('1')")
 			run(t, f, "migrate", "mark")
@@ -93,6 +95,7 @@ func TestOrderAdviceGivesInsertionOrder(t *testing.T) {
 			f.DB.Exec(t, "UPDATE outbox SET payload = payload WHERE payload = '2'")
 			relay = f.Relay(t).Ready(t)
 			await(t, f, "1", "SELECT count(*) FROM outbox_dead_letter")
+
 			f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 			run(t, f, "dead-letter", "retry")
 			for i, record := range f.Events(t, 7) {
@@ -115,18 +118,22 @@ func TestExistingNotifyTriggerWakesTheRelay(t *testing.T) {
 		f, _ := adopt(t, "polling", `CREATE TABLE outbox (id bigserial PRIMARY KEY, `+columns+`);
 			CREATE FUNCTION wake() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN `+statement+`; RETURN NEW; END$$;
 			CREATE TRIGGER wake_worker AFTER INSERT ON outbox FOR EACH ROW EXECUTE FUNCTION wake()`)
+
 		f.Setenv("POLLING_INTERVAL", "1m")
 		f.Setenv("POLLING_NOTIFY", "on")
 		contains(t, run(t, f, "doctor"), fmt.Sprintf("wakes the relay on channel %q", channel))
+
 		worker := f.DB.Connect(t)
 		if _, err := worker.Exec(t.Context(), `LISTEN "`+channel+`"`); err != nil {
 			t.Fatal(err)
 		}
+
 		relay := f.Relay(t).Ready(t)
 		for i := range 10 {
 			f.DB.Exec(t, "INSERT INTO outbox (payload) VALUES ('')")
 			await(t, f, fmt.Sprint(i+1), "SELECT count(published_at) FROM outbox")
 		}
+
 		// The relay tests LISTEN with a notification of its own, which may account for one.
 		if n := relay.Metric(t, "walrelay_notifications_total"); n < 2 {
 			t.Errorf("%v polls were triggered by NOTIFY", n)
@@ -134,6 +141,7 @@ func TestExistingNotifyTriggerWakesTheRelay(t *testing.T) {
 		if first, err := worker.WaitForNotification(fixture.Within(t, fixture.Limit)); err != nil || first.Payload == "probe" {
 			t.Errorf("the application's listener received %+v: %v", first, err)
 		}
+
 		relay.Stop(t)
 		f.Setenv("POLLING_NOTIFY_CHANNEL", "misspelt")
 		contains(t, run(t, f, "doctor"), "does not listen on it", "POLLING_NOTIFY_CHANNEL=")
@@ -154,6 +162,7 @@ func TestRowsDeletedByTheWriterAreReported(t *testing.T) {
 	if out := run(t, f, "doctor"); strings.Contains(out, "never sees") {
 		t.Errorf("warning without any delete:\n%s", out)
 	}
+
 	writer := f.DB.Connect(t)
 	if _, err := writer.Exec(t.Context(), "INSERT INTO outbox (payload) VALUES (''); DELETE FROM outbox"); err != nil {
 		t.Fatal(err)
@@ -173,6 +182,7 @@ func TestDeadLetterCommandsEscapeControlCharacters(t *testing.T) {
 	output := run(t, f, "inspect", "outbox")
 	relay := f.Relay(t).Ready(t)
 	await(t, f, "1", "SELECT count(*) FROM outbox_dead_letter")
+
 	listed := run(t, f, "dead-letter", "list", "--json")
 	shown := run(t, f, "dead-letter", "show", id)
 	output += listed + shown + run(t, f, "dead-letter", "list") + run(t, f, "dead-letter", "discard", "--key", id, "--dry-run")

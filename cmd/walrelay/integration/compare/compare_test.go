@@ -39,14 +39,17 @@ func TestCompare(t *testing.T) {
 	env := append(environ(f), "OUTBOX_TABLE=sales.events", "OUTBOX_COLUMN_ID=seq", "OUTBOX_COLUMN_PUBLISHED_AT=sent_at",
 		"OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT",
 		"ROUTER_FORMAT=debezium", "ROUTER_TOPIC_ALLOW=orders", "ROUTER_PARTITION=shard", "RELAY_AFTER_PUBLISH=delete", "RELAY_MODE=polling")
+
 	b := fixture.Command(t, env, "compare", "--for", "2s", "--rate", "100", "--per-tx", "2", "--json", page+".json", "--html", page)
 	if code := b.Code(t); code != 0 {
 		t.Fatalf("exit code %d", code)
 	}
+
 	text, err := os.ReadFile(page + ".json")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var r compare.Report
 	if err := json.Unmarshal(text, &r); err != nil {
 		t.Fatal(err)
@@ -54,6 +57,7 @@ func TestCompare(t *testing.T) {
 	if len(r.Modes) != 3 || len(r.Skipped) > 0 {
 		t.Fatalf("modes %v, skipped %v", r.Modes, r.Skipped)
 	}
+
 	for _, m := range r.Modes {
 		for _, s := range m.Spans {
 			if s.N != int64(m.Events) || m.Events != 200 {
@@ -64,6 +68,7 @@ func TestCompare(t *testing.T) {
 			t.Errorf("%s costs %+v", m.Mode, m.Cost)
 		}
 	}
+
 	if html, err := os.ReadFile(page); err != nil || !strings.Contains(string(html), "polling") {
 		t.Errorf("the page: %v", err)
 	}
@@ -80,6 +85,7 @@ func createStateTable(t *testing.T, f *fixture.Fixture) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range all {
 		if m.Name == "0004_state" {
 			f.DB.Exec(t, m.SQL)
@@ -106,17 +112,20 @@ func TestMissingPrivileges(t *testing.T) {
 	role := f.Slot + "_compare"
 	f.DB.Exec(t, "CREATE ROLE "+role+" LOGIN")
 	defer func() { f.DB.Exec(t, "DROP OWNED BY "+role+"; DROP ROLE "+role) }()
+
 	f.DB.Exec(t, "REVOKE CREATE ON SCHEMA public FROM PUBLIC") // the default since PostgreSQL 15
 	u, err := url.Parse(f.DB.URL())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	u.User = url.User(role)
 	env := append(environ(f), "DATABASE_URL="+u.String())
 	b := fixture.Command(t, env, "compare", "--for", "1s")
 	if code := b.Code(t); code != 1 || !strings.Contains(b.Log(), `GRANT CREATE ON SCHEMA "public" TO "`+role+`"`) {
 		t.Errorf("exit code %d:\n%s", code, b.Log())
 	}
+
 	f.DB.Exec(t, "GRANT CREATE ON SCHEMA public TO "+role)
 	b = fixture.Command(t, env, "compare", "--for", "1s", "--modes", "wal,polling")
 	if code := b.Code(t); code != 0 || !strings.Contains(b.Log(), "wal was skipped: the DATABASE_URL role lacks the REPLICATION attribute") {
@@ -131,17 +140,20 @@ func requireCleanup(t *testing.T, f *fixture.Fixture) {
 	if n := f.DB.Text(t, leftovers); n != "0" {
 		t.Errorf("%s objects are left in PostgreSQL", n)
 	}
+
 	client, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(f.Kafka.Brokers(), ",")...))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	limit := time.After(fixture.Limit)
 	for {
 		topics, err := kadm.NewClient(client).ListTopics(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		left := 0
 		for _, name := range topics.Names() {
 			if strings.HasPrefix(name, "walrelay.compare.") {
@@ -151,6 +163,7 @@ func requireCleanup(t *testing.T, f *fixture.Fixture) {
 		if left == 0 {
 			return
 		}
+
 		select {
 		case <-limit:
 			t.Fatalf("%d topics are left", left)

@@ -37,6 +37,7 @@ func TestIdlePartitionNeedsAnAnswer(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer broker.Close()
+
 			client, err := newClient(sink.Config{Brokers: broker.ListenAddrs()}, slog.New(slog.DiscardHandler))
 			if err != nil {
 				t.Fatal(err)
@@ -52,6 +53,7 @@ func TestIdlePartitionNeedsAnAnswer(t *testing.T) {
 					return response, nil, true
 				})
 			}
+
 			part := &partition{end: 2}
 			p := &pass{topics: []topicLog{{policy: policy{compacts: c.compacts}}}}
 			reading := consumer{pass: p, client: client, admin: kadm.NewClient(client), names: []string{"events"}}

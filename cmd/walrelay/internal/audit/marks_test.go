@@ -14,6 +14,7 @@ func TestDecideMarks(t *testing.T) {
 	marked := func(since time.Time) state.Settings {
 		return state.Settings{AfterPublish: "mark", Marking: state.Marking{Since: since}}
 	}
+
 	kept := state.Settings{AfterPublish: "keep"}
 	for name, c := range map[string]struct {
 		own    checkpoint.AfterPublish

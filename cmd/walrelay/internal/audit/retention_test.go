@@ -12,6 +12,7 @@ func TestExplainAbsence(t *testing.T) {
 		now     = 100 * day
 		written = now - 2*day // when the absent row, of rank 5, was written
 	)
+
 	var (
 		bySize    = policy{}
 		compacted = policy{minAge: never, compacts: true, tombstoneAge: day}
@@ -20,6 +21,7 @@ func TestExplainAbsence(t *testing.T) {
 		earlier   = keyHistory{firstRank: 4, lastRank: 4, firstTimestamp: written - 1, lastTimestamp: written - 1}
 		later     = keyHistory{firstRank: 6, lastRank: 6, firstTimestamp: written + 1, lastTimestamp: written + 1}
 	)
+
 	for _, c := range []struct {
 		name      string
 		policy    policy

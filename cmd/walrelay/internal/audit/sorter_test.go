@@ -22,9 +22,11 @@ func TestSorterReturnsEveryItemInOrder(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		if err := s.finish(); err != nil {
 			t.Fatal(err)
 		}
+
 		var previous sortKey
 		count := 0
 		m := s.merge(t.Context())
@@ -58,6 +60,7 @@ func TestLabelsRoundTrip(t *testing.T) {
 		}
 		want[ref] = l
 	}
+
 	for ref, l := range want {
 		if got, err := store.get(ref); err != nil || !reflect.DeepEqual(got, l) {
 			t.Errorf("label %d differs, error %v", l.eventID[0], err)

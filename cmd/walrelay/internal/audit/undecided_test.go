@@ -10,6 +10,7 @@ func TestClassifyAbsentRow(t *testing.T) {
 		rewritten = evidence{horizon: horizon} // or moved to another cluster
 		unknown   = evidence{}
 	)
+
 	for _, c := range []struct {
 		name     string
 		evidence evidence
@@ -42,11 +43,13 @@ func TestClassifyAbsentRow(t *testing.T) {
 		if a.Missing.Len() > 0 {
 			got = "missing"
 		}
+
 		for _, g := range Groups() {
 			if a.Undecided[g].Len() > 0 {
 				got += g.String()
 			}
 		}
+
 		if a.MayPredateWraparound > 0 {
 			got += ", with a warning"
 		}

@@ -24,12 +24,14 @@ func TestTrace(t *testing.T) {
 	ids := []outbox.EventID{{1}, {2}}
 	began := time.Now()
 	j.expect(ids, began)
+
 	ended := make(chan error, 1)
 	go func() {
 		err := trace.Run(done)
 		w.Close()
 		ended <- err
 	}()
+
 	trace.Received(ids[0])
 	trace.Received(ids[1])
 	trace.Acked(ids[0])
@@ -42,6 +44,7 @@ func TestTrace(t *testing.T) {
 	if err := <-ended; err != nil {
 		t.Fatal(err)
 	}
+
 	first := j.mu.events[ids[0]]
 	second := j.mu.events[ids[1]]
 	if first[received].Before(began.Round(0)) || first[acked].Before(first[received]) ||
@@ -61,6 +64,7 @@ func report(t *testing.T) *Report {
 	t.Helper()
 	r := &Report{At: time.Date(2026, 2, 3, 4, 5, 6, 0, time.UTC), Machine: "2 cores", Servers: "PostgreSQL 17", Rate: 100, Seconds: 5, Payload: 300, PerTx: 1,
 		Baseline: Result{Mode: "writers alone", Cost: Cost{Transactions: 1, WAL: 700}}, Skipped: []Skipped{{"polling", "a <reason>"}}}
+
 	for k, slow := range []time.Duration{1, 100} {
 		j := newJournal()
 		began := time.Now()
@@ -73,9 +77,11 @@ func report(t *testing.T) *Report {
 				j.note(id, s, at)
 			}
 		}
+
 		if j.waiting() != 0 {
 			t.Fatalf("%d events are still in flight", j.waiting())
 		}
+
 		m := Result{
 			Mode: []string{"wal", "polling+notify"}[k], Events: 1000, Rate: 99, Written: 100, CPU: 42,
 			Peak: 30 << 20, Cost: Cost{Transactions: 2, Updated: 1, Dead: 1, WAL: 1400},
@@ -103,6 +109,7 @@ func TestText(t *testing.T) {
 	if err := report(t).Text(&out); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, want := range []string{
 		"p50: wal is 100 times faster than polling+notify", "100 events/s for 5 s", "commit → consumer",
 		"wal", "polling+notify", "writers alone", "dead tuples", "polling was skipped: a <reason>",
@@ -130,12 +137,14 @@ func TestHTML(t *testing.T) {
 	if err := report(t).HTML(&out); err != nil {
 		t.Fatal(err)
 	}
+
 	page := out.String()
 	for _, never := range []string{"http:", "https:", "src=", "@import", "NaN", "Inf", "p99.9", "<reason>"} {
 		if strings.Contains(page, never) {
 			t.Errorf("the page has %q", never)
 		}
 	}
+
 	for _, want := range []string{"polling was skipped: a &lt;reason&gt;", `class="curve m1"`, `class="area m1"`, "light-dark("} {
 		if !strings.Contains(page, want) {
 			t.Errorf("%q is missing", want)

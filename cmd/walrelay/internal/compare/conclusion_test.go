@@ -14,6 +14,7 @@ func TestConclusion(t *testing.T) {
 	r := Report{Rate: 200, Modes: []Result{
 		measured("wal", 4000, 0.5, 4), measured("polling+notify", 4000, 0.55, 2), measured("polling", 4000, 250, 500),
 	}}
+
 	r.conclude()
 	want := []string{
 		"p50: wal is 500 times faster than polling (0.50 ms against 250 ms).",

@@ -44,6 +44,7 @@ func TestLedgerCountsLostDuplicateAndRolledBackEvents(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 	l.await(t.Context(), time.Millisecond) // returns at the timeout
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	l.await(ctx, time.Hour) // returns on cancellation
@@ -57,6 +58,7 @@ func TestAwaitWakesUp(t *testing.T) {
 		defer close(done)
 		l.await(t.Context(), time.Minute)
 	}()
+
 	l.consumed(arrival{id: outbox.EventID{1}, at: time.Now()})
 	select {
 	case <-done:
@@ -76,9 +78,11 @@ func TestColumnsAreAligned(t *testing.T) {
 		if strings.Contains(text, "\x1b") != colour {
 			t.Errorf("colour %v: %q", colour, text)
 		}
+
 		for _, style := range []string{green, amber, red} {
 			text = strings.ReplaceAll(text, "\x1b["+style+"m", "")
 		}
+
 		lines := strings.Split(strings.TrimSuffix(strings.ReplaceAll(text, "\x1b[0m", ""), "\n"), "\n")
 		for _, line := range lines[1:] {
 			if len(line) != len(lines[0]) {

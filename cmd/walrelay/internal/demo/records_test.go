@@ -40,6 +40,7 @@ func TestUsersTextStaysText(t *testing.T) {
 	v.record(&kgo.Record{Topic: text, Key: []byte(text), Value: []byte(text), Headers: []kgo.RecordHeader{{Key: text, Value: []byte(text)}}})
 	v.result(&pgconn.Result{Rows: [][][]byte{{[]byte(text)}}})
 	v.failure(text)
+
 	for _, reason := range []checkpoint.DeadLetterReason{checkpoint.Poison, checkpoint.Paused, "behind"} {
 		v.deadLetter(deadletter.Entry{EventID: text, Reason: reason, Error: text, Topic: text, BlockedBy: text}, "walrelay")
 	}

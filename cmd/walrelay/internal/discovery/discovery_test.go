@@ -72,6 +72,7 @@ func TestLeftovers(t *testing.T) {
 			if test.recorded != "" {
 				c.owners[nameA] = owner{c.location, 100, tenant(test.recorded, 100).Name}
 			}
+
 			c.leftovers = c.findLeftovers()
 			if len(c.leftovers) != 1 || c.leftovers[0].verdict != test.want {
 				t.Fatalf("got %+v, want verdict %d", c.leftovers, test.want)
@@ -96,6 +97,7 @@ func TestANameCanBeUsedManyTimes(t *testing.T) {
 		c.publications = append(c.publications, publication{Name: last.Publication, Tables: []uint32{oid}})
 		last.Name.Schema = fmt.Sprint("t_", oid)
 	}
+
 	c.assignNames()
 	if got := []string{c.tables[0].Slot, c.tables[1].Publication}; !slices.Equal(got, []string{slotA, nameA + "_e9255504"}) {
 		t.Errorf("the released names have changed: %q", got)
@@ -135,6 +137,7 @@ func TestPooledTablesShareConnectionsButNotLocks(t *testing.T) {
 	for i := range 100 {
 		tables = append(tables, Table{Name: outbox.Table{Schema: fmt.Sprint("t_", i), Name: "outbox"}, OID: uint32(i + 1)})
 	}
+
 	for _, test := range []struct {
 		name     string
 		delivery relay.Delivery

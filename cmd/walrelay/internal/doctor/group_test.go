@@ -24,10 +24,12 @@ func TestGroupFindings(t *testing.T) {
 		f.kind = kindOf(f, cfg)
 		findings = append(findings, f.forPipeline("eu/"+cfg.Outbox.Table))
 	}
+
 	var got []string
 	for _, g := range GroupFindings(findings) {
 		got = append(got, fmt.Sprint(g.Pipelines, " ", g.Fix[0].Text))
 	}
+
 	want := []string{
 		"[eu/t_1.outbox eu/t_2.outbox] walrelay --pipeline eu migrate up",
 		"[eu/t_3.outbox] walrelay --pipeline eu/t_3.outbox migrate up",

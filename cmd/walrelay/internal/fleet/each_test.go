@@ -24,15 +24,18 @@ func TestEachIsBoundedAndOrdered(t *testing.T) {
 			<-others
 			return i, nil
 		}, func(_, result int, _ error) { got = append(got, result) })
+
 		synctest.Wait()
 		if n := started.Load(); n != Workers {
 			t.Errorf("%d items run at a time, want %d", n, Workers)
 		}
+
 		close(others)
 		synctest.Wait()
 		if n := started.Load(); int(n) != len(items) {
 			t.Errorf("only %d items have started while the first is blocked", n)
 		}
+
 		close(first)
 		synctest.Wait()
 		if !slices.Equal(got, items) {

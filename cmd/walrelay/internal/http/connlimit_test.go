@@ -51,6 +51,7 @@ func TestProbeSucceedsAtConnectionLimit(t *testing.T) {
 					t.Logf("%d: %v", i, err) // already closed by the server
 				}
 			}
+
 			began := time.Now()
 			if code, body, _ := get(t, "GET", "http://"+addr+"/readyz"); code != 200 || body != "ok\n" {
 				t.Errorf("%d %q", code, body)
@@ -58,6 +59,7 @@ func TestProbeSucceedsAtConnectionLimit(t *testing.T) {
 			if took := time.Since(began); took >= readTimeout { // the probe must not wait for a timeout
 				t.Errorf("it took %v", took)
 			}
+
 			// The probe may have reused a connection, so some of the others may not be accepted
 			// yet.
 			open := stillOpen(conns)
@@ -92,6 +94,7 @@ func TestBadRequestsAreRefused(t *testing.T) {
 			t.Errorf("%s: %v", c.name, err)
 			continue
 		}
+
 		_ = res.Body.Close()
 		if res.StatusCode != c.code && (c.code != 404 || res.StatusCode/100 != 3) { // ServeMux redirects a path with ".."
 			t.Errorf("%s: %d, want %d", c.name, res.StatusCode, c.code)
@@ -109,6 +112,7 @@ func TestOldestConnectionIsEvicted(t *testing.T) {
 		c.track(conn, nethttp.StateActive)
 		slow = append(slow, conn)
 	}
+
 	probe, _ := net.Pipe()
 	c.track(probe, nethttp.StateNew)
 	c.track(slow[0], nethttp.StateActive)

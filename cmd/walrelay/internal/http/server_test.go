@@ -26,6 +26,7 @@ func start(t *testing.T, o Options) string {
 	if err := s.Listen(); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
@@ -45,6 +46,7 @@ func get(t *testing.T, method, url string) (int, string, nethttp.Header) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	res, err := nethttp.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
@@ -72,6 +74,7 @@ func TestEndpoints(t *testing.T) {
 		},
 		Status: func() any { return map[string]any{"mode": "wal"} },
 	})
+
 	for _, c := range []struct {
 		path string
 		code int
@@ -96,6 +99,7 @@ func TestEndpoints(t *testing.T) {
 			t.Error("the content security policy allows external resources")
 		}
 	}
+
 	broken.Store(true)
 	if code, body, _ := get(t, "GET", base+"/readyz"); code != 503 || body != "no message from PostgreSQL for 20s\n" {
 		t.Errorf("not ready: %d %q", code, body)

@@ -32,6 +32,7 @@ func imported(t *testing.T, text, workerText string) *Result {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, err := Import(t.Context(), file, worker, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -39,6 +40,7 @@ func imported(t *testing.T, text, workerText string) *Result {
 	if output := r.Env() + r.Report(); strings.Contains(output, secret) {
 		t.Errorf("the output contains a secret:\n%s", output)
 	}
+
 	for _, s := range r.sets {
 		for key, p := range s.byKey {
 			if p.status == unclassified {

@@ -32,6 +32,7 @@ func TestConnectorForms(t *testing.T) {
 	if !strings.Contains(want, "ROUTER_TOPIC=a.{aggregate_type}\n") {
 		t.Fatal(want)
 	}
+
 	for name, text := range map[string]string{
 		"curl":                 curl + "\\\r\n  -d '" + body("") + "'",
 		"prompt":               "$ " + curl + "--data='" + body("") + "' | jq .",
@@ -85,6 +86,7 @@ func TestMSKConnect(t *testing.T) {
 	described := `{"connectorName": "loans", "capacity": {}, "connectorConfiguration": {` + rewrite(source, `"NAME": "VALUE",`) + `},
 		"kafkaCluster": {"apacheKafkaCluster": {"bootstrapServers": "localhost:9098"}},
 		"kafkaClusterClientAuthentication": {"authenticationType": "IAM"}, "kafkaClusterEncryptionInTransit": {"encryptionType": "TLS"}`
+
 	custom := described + `, "workerConfiguration": {"revision": 1}}`
 	// The content is key.converter=JsonConverter and value.converter=JsonConverter.
 	worker := `{"latestRevision": {"propertiesFileContent": "a2V5LmNvbnZlcnRlcj1Kc29uQ29udmVydGVyCnZhbHVlLmNvbnZlcnRlcj1Kc29uQ29udmVydGVyCg=="}}`
@@ -97,6 +99,7 @@ func TestMSKConnect(t *testing.T) {
 			}
 		}
 	}
+
 	if r := imported(t, custom, ""); r.Identical() || !strings.Contains(r.Report(), "describe-worker-configuration") {
 		t.Errorf("without the custom worker:\n%s", r.Report())
 	}
@@ -118,6 +121,7 @@ func TestSubstitutionsAreRefusedAndNotExecuted(t *testing.T) {
 			t.Errorf("%s\n%s", text, r.Report())
 		}
 	}
+
 	if _, err := os.Stat(marker); err == nil {
 		t.Error("the input was executed")
 	}

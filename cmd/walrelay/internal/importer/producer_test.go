@@ -55,6 +55,7 @@ func TestSecurityOptions(t *testing.T) {
 	pem := func(store string) string {
 		return "producer.ssl." + store + ".type=PEM\nproducer.ssl." + store + ".location=/etc/" + store + "\n"
 	}
+
 	for worker, want := range map[string]string{
 		withTLS + pem("truststore") + identification + "=": "KAFKA_TLS_CA_FILE=/etc/truststore\nKAFKA_TLS_VERIFY=ca\ntranslated " + identification + "\n!INCOMPLETE",
 		withTLS + identification + "=":                     "KAFKA_TLS_VERIFY=ca\nmanual " + identification + "\n!INCOMPLETE",

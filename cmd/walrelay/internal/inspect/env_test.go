@@ -16,6 +16,7 @@ func TestEnvSurvivesShellAndVerbatimLoading(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		sourced, err := exec.CommandContext(t.Context(), "sh", "-c", line+`printf %s "$OUTBOX_PENDING"`).Output()
 		if err != nil || string(sourced) != value {
 			t.Errorf("sh read %q as %q: %v", line, sourced, err)

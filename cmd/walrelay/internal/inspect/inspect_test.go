@@ -29,6 +29,7 @@ func TestNamesThatNeedQuoting(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", input, err)
 		}
+
 		lines, err := Env(r.Settings)
 		want := `OUTBOX_TABLE='Shop.Order Events'
 OUTBOX_COLUMN_ID=order
@@ -52,6 +53,7 @@ OUTBOX_PUBLISHED=Status=SENT
 			t.Errorf("the pending rows are from %s to %s, want three days", r.Rows[0].Oldest, r.Rows[0].Newest)
 		}
 	}
+
 	if _, err := Table(t.Context(), db.Connect(t), "nowhere"); err == nil || !strings.Contains(err.Error(), `"nowhere"`) {
 		t.Errorf("missing table: error %v", err)
 	}
@@ -67,10 +69,12 @@ func TestCandidates(t *testing.T) {
 		CREATE TABLE domain_events (event_id uuid PRIMARY KEY, event_name text NOT NULL, body jsonb NOT NULL, is_sent boolean NOT NULL DEFAULT false);
 		CREATE TABLE mail_outbox (id bigint PRIMARY KEY, letter_type text, letter_id bigint);
 		CREATE TABLE measures (id bigint, payload jsonb, at date) PARTITION BY RANGE (at); CREATE TABLE measures_outbox PARTITION OF measures DEFAULT`)
+
 	all, err := Candidates(t.Context(), db.Connect(t))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var names, refused []string
 	for _, c := range all {
 		if c.Refused == "" {
@@ -98,21 +102,25 @@ func TestPreview(t *testing.T) {
 		PRIMARY KEY (id, created_at)) PARTITION BY RANGE (created_at); CREATE TABLE outbox_rest PARTITION OF outbox DEFAULT;
 		INSERT INTO outbox (topic, payload, done) VALUES ('old', '', true), ('large', repeat('x', 2000000), false), `+
 		`('no topic', '', false), ('small', 'it', false), ('fourth', '', false)`)
+
 	conn := db.Connect(t)
 	r, err := Table(t.Context(), conn, "outbox")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.Preview(t.Context(), conn, []string{"DATABASE_URL=" + db.URL()})
 	if len(r.Problems) > 0 || len(r.Records) != 3 {
 		t.Fatalf("problems %v, records %+v", r.Problems, r.Records)
 	}
+
 	large := r.Records[0]
 	refused := r.Records[1]
 	small := r.Records[2]
 	if !large.Large || large.Topic != "large" || !strings.Contains(refused.Refused, `"no topic"`) || small.Value == nil || *small.Value != "it" {
 		t.Errorf("records %+v", r.Records)
 	}
+
 	db.Exec(t, r.Index)
 	r.Index = ""
 	if r.Preview(t.Context(), conn, []string{"DATABASE_URL=" + db.URL()}); r.Index != "" {

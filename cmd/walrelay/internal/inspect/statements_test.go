@@ -39,6 +39,7 @@ func TestPrintedStatementsFixTheTable(t *testing.T) {
 				if key != "" {
 					create += fmt.Sprintf(" PARTITION BY RANGE (%s); CREATE TABLE outbox_rest PARTITION OF outbox DEFAULT", key)
 				}
+
 				db.Exec(t, create+"; INSERT INTO outbox (topic, payload) VALUES ('orders', '{}')")
 				executed := fixAll(t, db)
 				if len(executed) == 0 || !strings.Contains(executed[0], c.first) {
@@ -58,6 +59,7 @@ func fixAll(t *testing.T, db *harness.Database) (executed []string) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		r.Preview(t.Context(), conn, environ)
 		sql := nextStatement(r)
 		if sql == "" {
@@ -85,6 +87,7 @@ func TestPreviewWithFieldsOfJSON(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.Preview(t.Context(), conn, []string{"DATABASE_URL=" + db.URL()})
 	if len(r.Records) != 1 || r.Records[0].Key == nil || *r.Records[0].Key != "order-1" {
 		t.Fatalf("problems %v, records %+v", r.Problems, r.Records)

@@ -83,6 +83,7 @@ func TestLimiter(t *testing.T) {
 		l := NewLimiter(settings, slog.New(slog.NewTextHandler(&log, nil)))
 		l.mu.budget.container = 0 // the test itself may run in one
 		l.Resize(config.Usage{Relays: 2})
+
 		for range 2 { // as when a pipeline restarts
 			l.AddTopics(500, 6000)
 			with := debug.SetMemoryLimit(-1)
@@ -91,6 +92,7 @@ func TestLimiter(t *testing.T) {
 				t.Errorf("%s: Go's limit is %d with the topics and %d without, want %d and %d", c.name, with, without, c.with, c.without)
 			}
 		}
+
 		if got := strings.Count(log.String(), "level=WARN"); got != c.warnings {
 			t.Errorf("%s: want %d warnings:\n%s", c.name, c.warnings, &log)
 		}

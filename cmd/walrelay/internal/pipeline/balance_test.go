@@ -17,6 +17,7 @@ func TestBalanceIsEvenAndStable(t *testing.T) {
 		for _, assignee := range rapid.SliceOf(rapid.IntRange(0, 5)).Draw(t, "assignees") {
 			all = append(all, &work{placement: leader.Placement{Assignee: leader.Replica(assignee), Candidates: replicas}})
 		}
+
 		balance(all)
 		load := make([]int, len(replicas))
 		for _, w := range all {
@@ -37,6 +38,7 @@ func TestJoiningReplicaGetsShardsOfEachPipeline(t *testing.T) {
 	for _, name := range "aaaabbbb" {
 		all = append(all, &work{pipeline: string(name), placement: leader.Placement{Assignee: 1, Candidates: []leader.Replica{1, 2}}})
 	}
+
 	balance(all)
 	moved := map[string]int{}
 	for _, w := range all {

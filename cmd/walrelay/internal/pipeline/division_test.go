@@ -61,6 +61,7 @@ func TestReplicaNeedsARecentScan(t *testing.T) {
 	if joins(w) {
 		t.Error("it joins before its first scan")
 	}
+
 	w.recordScan(nil)
 	if !joins(w) {
 		t.Error("it does not join after a scan")

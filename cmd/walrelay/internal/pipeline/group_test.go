@@ -26,15 +26,18 @@ func TestPanicRestartsOnlyItsPipeline(t *testing.T) {
 		}
 		return attr
 	}}))
+
 	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: a.Config(t)}, {Name: "b", Config: b.Config(t)}}, "", log, noLimit{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	bystander := g.relays()[1].current.Load()
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer stop()
+
 	running.Go(func() {
 		if err := g.Run(ctx); err != nil {
 			t.Error(err)
@@ -43,6 +46,7 @@ func TestPanicRestartsOnlyItsPipeline(t *testing.T) {
 	fixture.Await(t, "the failure", func() bool {
 		return strings.Contains(output.String(), `msg="pipeline failed" pipeline=a error="panic: injected`)
 	})
+
 	for _, f := range []*fixture.Fixture{a, b} {
 		fixture.Commit(t, f.Writer(t), fixture.Order("1"))
 		f.Settled(t)
@@ -61,6 +65,7 @@ func TestLoggedCommandsNameThePipeline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	running.Go(func() { _ = g.Run(t.Context()) }) // it reports the missing table

@@ -21,6 +21,7 @@ func startReplica(t *testing.T, a, b *fixture.Fixture) (g *Group, stop func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	g.created = time.Now().Add(-startupTime)
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -38,6 +39,7 @@ func TestMisconfiguredReplicaIsNotReady(t *testing.T) {
 	_, stopOld := startReplica(t, a, b)
 	fixture.Commit(t, b.Writer(t), fixture.Order("1"))
 	b.Settled(t)
+
 	awaitBlocked := func(g *Group, reason string) {
 		fixture.Await(t, reason, func() bool {
 			othersReady := g.relays()[0].Ready() == nil

@@ -21,16 +21,19 @@ func TestStreamOfARemovedTableRaisesNoAlarm(t *testing.T) {
 	if err := conn.QueryRow(t.Context(), "SELECT 'outbox'::regclass::oid").Scan(&oid); err != nil {
 		t.Fatal(err)
 	}
+
 	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: f.Config(t), TableOID: oid}}, "", slog.New(slog.NewTextHandler(&output, nil)), noLimit{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := g.relays()[0]
 	first := p.current.Load()
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer stop()
+
 	running.Go(func() { _ = g.Run(ctx) }) // it reports the missing table
 	fixture.Await(t, "streaming", func() bool { return p.Status().Phase == "streaming" })
 	fixture.Await(t, "DROP TABLE, which can deadlock", func() bool {
@@ -38,6 +41,7 @@ func TestStreamOfARemovedTableRaisesNoAlarm(t *testing.T) {
 		return err == nil
 	})
 	fixture.Await(t, "the relay's exit", func() bool { return p.current.Load() != first })
+
 	for _, alarm := range []string{"WAL gap", "pipeline failed", "polling instead"} {
 		if strings.Contains(output.String(), alarm) {
 			t.Errorf("the log contains %q:\n%s", alarm, output.String())

@@ -58,6 +58,7 @@ func TestDeadLetterList(t *testing.T) {
 		newDeadLetter(2, "a key that is far too long", "", "shop.order.created", "topic \"shop.order.created\" is\nmissing"),
 		newDeadLetter(3, "42", "it", "", ""),
 	}
+
 	sum := deadletter.Summary{Rows: 7, Keys: 2, Oldest: &deadLetteredAt}
 	expect(t, printed(t, func(w *strings.Builder) error {
 		return DeadLetters(w, "walrelay", chunks(nil, deadLetters[:2], deadLetters[2:]), sum, true, deadLetteredAt.Add(5*time.Hour))
@@ -110,6 +111,7 @@ func TestRequestResult(t *testing.T) {
 		Selected: Rows{3, chunks([]deadletter.Change{{Before: first}, {Before: second, After: &second}, {Before: third, After: &third}}...)},
 		Blocked:  Rows{1, chunks[deadletter.Change]()},
 	}
+
 	remaining := 0
 	output := func(asJSON bool) string {
 		return printed(t, func(w *strings.Builder) (err error) {
@@ -117,6 +119,7 @@ func TestRequestResult(t *testing.T) {
 			return err
 		})
 	}
+
 	expect(t, output(false), `published  0190b5f0-3c1e-7a52-8f7e-000000000001  key a
 held       0190b5f0-3c1e-7a52-8f7e-000000000002  key b  still cannot be published: too large
 held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
@@ -128,6 +131,7 @@ held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
 	if err := a.Err(remaining, deadletter.ErrPaused); !errors.Is(err, deadletter.ErrPaused) {
 		t.Error(err)
 	}
+
 	a.Selected = Rows{1, chunks(deadletter.Change{Before: third})}
 	got := output(true)
 	if err := a.Err(remaining, nil); err != nil {

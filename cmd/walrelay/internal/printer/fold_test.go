@@ -13,6 +13,7 @@ func TestProblemsStayAListOnATerminal(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer terminal.Close()
+
 	word := strings.Repeat("x", 50)
 	message := "2 problems:\n  " + word + " " + word + "\n  short"
 	if got, want := FoldList(terminal, message), "2 problems:\n  "+word+"\n      "+word+"\n  short"; got != want {

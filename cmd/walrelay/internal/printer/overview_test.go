@@ -169,19 +169,23 @@ func TestPausedTopicDoesNotHideDeadLetters(t *testing.T) {
 		s.Aside = []relay.Aside{{Reason: "paused", Rows: 50_000}}
 		toDo("Topic orders is paused", "walrelay resume --topic orders")(s)
 	}
+
 	deadLetters := func(rows int64) func(*StatusReport) {
 		return func(s *StatusReport) {
 			s.Aside = append(s.Aside, relay.Aside{Reason: "poison", Rows: rows})
 			toDo(fmt.Sprint(rows, " rows are dead-lettered"), "walrelay dead-letter list")(s)
 		}
 	}
+
 	var all []StatusReport
 	for i := range 24 {
 		all = append(all, report(fmt.Sprintf("t.%02d", i), paused))
 	}
+
 	all = append(all, report("a.few", paused, deadLetters(1)), report("b.many", deadLetters(20_000)))
 	var b strings.Builder
 	Overview(&b, NewOverview(ProcessInfo{}, all, View{Limit: 3}, noon), "", 76, noon)
+
 	const want = `26 pipelines: 2 needs action, 24 topic paused
 Topic orders is paused in 25 pipelines: walrelay resume --topic orders
 

@@ -27,14 +27,17 @@ func TestRateLimit(t *testing.T) {
 	now := time.Unix(1000, 0)
 	late := 3 * time.Millisecond // timer jitter
 	began := now
+
 	for range 500 {
 		if d := p.wait(now); d > 0 {
 			now = now.Add(d + late)
 		}
 	}
+
 	if took := now.Sub(began); took < 4990*time.Millisecond || took > 5010*time.Millisecond {
 		t.Errorf("500 events at 100 a second took %v", took)
 	}
+
 	now = now.Add(time.Minute)
 	at := now
 	for range 10 {
@@ -43,6 +46,7 @@ func TestRateLimit(t *testing.T) {
 	if took := now.Sub(at); took != 90*time.Millisecond {
 		t.Errorf("10 events after an outage took %v, want 90ms", took)
 	}
+
 	free := newLimiter(0)
 	for range 2 {
 		if free.wait(now) != 0 {
@@ -72,6 +76,7 @@ func TestResumePosition(t *testing.T) {
 			position := int64(10 * (i + 1))
 			p.add(position, fmt.Sprint("row ", position), [][]byte{nil, []byte("x")}, false)
 		}
+
 		p.next = "next"
 		for i, how := range c.rows {
 			switch how {
@@ -83,6 +88,7 @@ func TestResumePosition(t *testing.T) {
 			case missing:
 			}
 		}
+
 		p.produced = c.produced
 		r := &Replay{after: 9}
 		r.account(p)
@@ -106,6 +112,7 @@ func TestConditions(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		r := &reader.Reader{Outbox: &table.Outbox{Columns: columns}, Time: "created_at", Server: table.Info{
 			Columns: []decoder.Column{{Name: "Key"}, {Name: "event_type"}, {Name: "created_at", TypeOID: typ}}, Definition: table.Definition{Zone: berlin}}}
 		selective, others, err := f.conditions(t.Context(), r)
@@ -127,9 +134,11 @@ func TestProgress(t *testing.T) {
 		m.sample(at, done)
 		at = at.Add(sampleInterval)
 	}
+
 	if text := m.describe(10_400); text != "5400 of 10400 events (51 %), 500/s, 10s left" {
 		t.Error(text)
 	}
+
 	for range maxSamples {
 		m.sample(at, 5400)
 	}
@@ -147,6 +156,7 @@ func TestLine(t *testing.T) {
 		if _, err := l.Write([]byte("oops\n")); err != nil {
 			t.Fatal(err)
 		}
+
 		l.Set("all", true)
 		l.Clear()
 		l.Clear()
@@ -170,16 +180,19 @@ func TestInterruptBeforeTheCursorOpensIsAnError(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer broker.Close()
+
 	cfg, _, err := config.Load([]string{"DATABASE_URL=postgres:///shop?host=" + t.TempDir(), "KAFKA_BROKERS=" + broker.ListenAddrs()[0]})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, err := New(Options{Settings: cfg.Setup(), Kafka: cfg.Kafka,
 		Log: slog.New(slog.DiscardHandler), Line: NewLine(io.Discard, false), Filter: Filter{Rows: Rows{From: "a"}}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if result, err := r.Run(ctx, &Survey{Published: 3}); err == nil || result.Remaining.From != "a" {

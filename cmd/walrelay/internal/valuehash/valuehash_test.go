@@ -12,12 +12,14 @@ func TestEqualAsJSON(t *testing.T) {
 		{`9007199254740992`}, {`9007199254740993`}, {`1e99999999999`},
 		{`{"a": 1`}, {`{"a":1`}, {`{} x`}, {`{1: 2}`}, {`[1,]`}, {"\x00\x01"},
 	}
+
 	seen := map[uint64]string{Of(nil): "a tombstone"}
 	for _, class := range classes {
 		sum := Of([]byte(class[0]))
 		if other, found := seen[sum]; found {
 			t.Errorf("%q equals %q", class[0], other)
 		}
+
 		seen[sum] = class[0]
 		for _, value := range class[1:] {
 			if Of([]byte(value)) != sum {

@@ -52,6 +52,7 @@ func TestStopEscalatesToKill(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ready.Close()
+
 	cmd := exec.Command("sh", "-c", "trap '' TERM; echo; while :; do sleep 1; done")
 	cmd.Stdout = stdout
 	ignoring, err := Start(cmd, nil, syscall.SIGKILL)
@@ -88,6 +89,7 @@ func TestWaitIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Kill()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	if err := p.Wait(ctx); !errors.Is(err, context.DeadlineExceeded) {
@@ -112,11 +114,13 @@ func TestRootRunsAsNobody(t *testing.T) {
 		}
 		t.Skip("not root")
 	}
+
 	out, err := os.CreateTemp(t.TempDir(), "out")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer out.Close()
+
 	cmd := exec.Command("id", "-u")
 	cmd.Stdout = out
 	cmd.Dir = "/"
@@ -127,6 +131,7 @@ func TestRootRunsAsNobody(t *testing.T) {
 	if err := p.Err(); err != nil {
 		t.Fatal(err)
 	}
+
 	got, err := os.ReadFile(out.Name())
 	if err != nil {
 		t.Fatal(err)
@@ -141,20 +146,24 @@ func TestOrphanIsKilled(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("there is no death signal on " + runtime.GOOS)
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	parent := exec.Command(self)
 	parent.Env = append(os.Environ(), "CHILD_TEST=1")
 	out, err := parent.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pid, err := strconv.Atoi(string(out))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		if exited(pid) {
 			return

@@ -50,6 +50,7 @@ func build(ctx context.Context, selections []selection) (result, error) {
 			batches[s.binaryDir()] = append(batches[s.binaryDir()], s)
 		}
 	}
+
 	r := result{job: job{selection: selection{target: "build"}}, began: time.Now()}
 	for _, dir := range slices.Sorted(maps.Keys(batches)) {
 		batch := batches[dir]
@@ -58,12 +59,14 @@ func build(ctx context.Context, selections []selection) (result, error) {
 		for _, s := range batch {
 			args = append(args, s.pkg.ImportPath)
 		}
+
 		cmd := exec.CommandContext(ctx, "go", args...)
 		cmd.Stdout = os.Stderr
 		cmd.Stderr = os.Stderr
 		if batch[0].race {
 			cmd.Env = append(os.Environ(), "CGO_ENABLED=1")
 		}
+
 		fmt.Printf("building %s: %d packages\n", filepath.Base(dir), len(batch))
 		if err := cmd.Run(); err != nil {
 			return r, fmt.Errorf("build the tests: %w", err)

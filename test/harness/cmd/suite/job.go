@@ -62,6 +62,7 @@ func (j job) arguments() []string {
 	case j.race, j.exhaustive:
 		limit = 90 * time.Minute
 	}
+
 	if j.pkg != nil {
 		pattern := "^(" + strings.Join(j.tests, "|") + ")$"
 		if j.subtests != "" {
@@ -98,6 +99,7 @@ func (r *result) execute(ctx context.Context, servers *serverPool) error {
 		return err
 	}
 	defer log.Close()
+
 	args := r.arguments()
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Stdout = log
@@ -107,6 +109,7 @@ func (r *result) execute(ctx context.Context, servers *serverPool) error {
 		cmd.Dir = r.pkg.Dir
 		cmd.Env = append(cmd.Env, "PWD="+cmd.Dir)
 	}
+
 	server, err := servers.acquire(ctx, r.major)
 	if err != nil {
 		return err
@@ -114,11 +117,13 @@ func (r *result) execute(ctx context.Context, servers *serverPool) error {
 	if server != nil {
 		cmd.Env = append(cmd.Env, harness.EnvPostgres+"="+harness.Endpoints{harness.EndpointOf(server)}.String())
 	}
+
 	before := sessionCPU(server)
 	failure := cmd.Run()
 	if cmd.ProcessState != nil {
 		r.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime() + sessionCPU(server) - before
 	}
+
 	switch {
 	case server == nil:
 	case failure == nil:
@@ -127,6 +132,7 @@ func (r *result) execute(ctx context.Context, servers *serverPool) error {
 		fmt.Fprintln(log, "log of PostgreSQL kept:", harness.KeepLog(server.LogPath(), r.String()))
 		failure = errors.Join(failure, server.Close())
 	}
+
 	output, err := os.ReadFile(r.logPath())
 	r.output = string(output)
 	return errors.Join(failure, err)

@@ -37,6 +37,7 @@ func main() {
 	flag.BoolVar(&o.list, "list", false, "print the selected tests instead of running them")
 	flag.BoolVar(&o.verbose, "v", false, "also print the output of tests that pass")
 	flag.Parse()
+
 	// Some tests run make, which must not inherit the flags that this program was given.
 	os.Unsetenv("ARGS")
 	os.Unsetenv("MAKEFLAGS")
@@ -53,15 +54,18 @@ func run(o options, names []string) (err error) {
 	if err != nil {
 		return err
 	}
+
 	selections, err := plan.selections(names)
 	if err != nil {
 		return err
 	}
+
 	r := newReport(os.Stdout, o.verbose)
 	built, err := build(ctx, selections)
 	if err != nil {
 		return err
 	}
+
 	r.add(built)
 	jobs, err := expand(ctx, selections, o.run)
 	if err != nil {
@@ -73,6 +77,7 @@ func run(o options, names []string) (err error) {
 		}
 		return nil
 	}
+
 	var servers serverPool
 	defer func() { err = errors.Join(err, servers.close()) }()
 	if err := resetLogs(); err != nil {

@@ -30,6 +30,7 @@ func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, 
 	if err != nil {
 		return nil, err
 	}
+
 	users := map[string][]string{} // name to the declarations that refer to it
 	var reached []string
 	usesHarness := false
@@ -47,11 +48,13 @@ func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, 
 			return true
 		})
 	}
+
 	for _, name := range files {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
 		if err != nil {
 			return nil, err
 		}
+
 		ast.Inspect(file, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.FuncDecl:
@@ -66,6 +69,7 @@ func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, 
 			return false
 		})
 	}
+
 	for i := 0; i < len(reached); i++ {
 		for _, user := range users[reached[i]] {
 			if !slices.Contains(reached, user) {

@@ -18,10 +18,12 @@ func TestPinned(t *T)   { harness.Postgres(t, harness.Major(19)) }
 func TestPlain(t *T)    { other.Long() }
 func helper(t *T)       { harness.Only(t, harness.Long) }
 var cases = []func(*T){helper}`
+
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "p_test.go"), []byte(source), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	for suite, want := range map[harness.Suite]string{"long": "TestDirect TestIndirect", "versions": "TestPinned TestVersion", "examples": ""} {
 		if got, err := members(dir, suite); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("%s: got %v, %v; want %s", suite, got, err, want)

@@ -34,10 +34,12 @@ func runQueue(ctx context.Context, jobs []job, load func() float64, run func(job
 			}
 		}
 	})
+
 	waiting := slices.DeleteFunc(slices.Clone(jobs), func(j job) bool { return j.background })
 	ended := make(chan struct{}, len(waiting))
 	sample := time.NewTicker(samplePeriod)
 	defer sample.Stop()
+
 	for running, limit := 0, runtime.NumCPU(); len(waiting) > 0 && ctx.Err() == nil; {
 		if running < limit {
 			j := waiting[0]
@@ -79,10 +81,12 @@ func busyProcessors() func() float64 {
 		if err != nil {
 			return 1
 		}
+
 		var user, nice, system, idle, iowait, irq, softirq float64
 		if _, err := fmt.Sscanf(string(stat), "cpu %f %f %f %f %f %f %f", &user, &nice, &system, &idle, &iowait, &irq, &softirq); err != nil {
 			return 1
 		}
+
 		busy := user + system + irq + softirq
 		total := busy + nice + idle + iowait
 		share := (busy - lastBusy) / max(1, total-lastTotal)

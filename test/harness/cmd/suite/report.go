@@ -57,6 +57,7 @@ func (r *report) add(ended result) {
 	if ended.err == nil {
 		ended.err = ended.missingOutcome()
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.results = append(r.mu.results, ended)
@@ -68,6 +69,7 @@ func (r *report) add(ended result) {
 	default:
 		fmt.Fprint(r.out, strings.Join(summaryLine.FindAllString(ended.output, -1), ""))
 	}
+
 	if r.mu.expected > 0 && time.Since(r.mu.printed) >= progressPeriod {
 		r.mu.printed = time.Now()
 		fmt.Fprintf(r.out, "[%d/%d] %v  %v\n", len(r.mu.results), r.mu.expected, time.Since(r.began).Round(time.Second), ended.job)
@@ -104,6 +106,7 @@ func (r result) failures() string {
 			owner = m[1]
 			continue
 		}
+
 		passed := outcomes[owner] == "PASS" || outcomes[owner] == "SKIP"
 		if outcomeLine.MatchString(line) {
 			owner = "" // what follows, such as a panic or leaked goroutines, belongs to the process
@@ -132,6 +135,7 @@ func (t *total) add(r result) {
 	if r.ended.After(t.ended) {
 		t.ended = r.ended
 	}
+
 	t.cpu += r.cpu
 	t.failed = t.failed || r.err != nil
 	for _, outcome := range r.outcomes() {
@@ -154,6 +158,7 @@ func (r *report) finish(omitted []string) error {
 			i = len(totals)
 			totals = append(totals, &total{target: ended.target, outcomes: map[string]int{}})
 		}
+
 		totals[i].add(ended)
 		all.add(ended)
 		fmt.Fprintf(&times, "%.1f\t%.1f\t%.1f\t%v\n", ended.began.Sub(r.began).Seconds(), ended.ended.Sub(ended.began).Seconds(), ended.cpu.Seconds(), ended.job)
@@ -161,6 +166,7 @@ func (r *report) finish(omitted []string) error {
 			errs = append(errs, fmt.Errorf("%v: %w (%s)%s", ended.job, ended.err, ended.logPath(), excerpt(ended.failures())))
 		}
 	}
+
 	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(table, "target\tresult\tpassed\twall\tCPU\t")
 	for _, t := range totals {
@@ -170,10 +176,12 @@ func (r *report) finish(omitted []string) error {
 		}
 		fmt.Fprintf(table, "%s\t%s\t%d\t%.0f s\t%.0f s\t\n", t.target, word, t.outcomes["PASS"], t.ended.Sub(t.began).Seconds(), t.cpu.Seconds())
 	}
+
 	errs = append(errs, table.Flush(), os.WriteFile(timesPath, []byte("start\twall\tCPU\tjob\n"+times.String()), 0o644))
 	for _, what := range omitted {
 		fmt.Fprintln(r.out, "left to make test-all:", what)
 	}
+
 	fmt.Fprintf(r.out, "%d passed, %d failed, %d skipped\n", all.outcomes["PASS"], all.outcomes["FAIL"], all.outcomes["SKIP"])
 	if len(r.mu.results) != r.mu.expected {
 		errs = append(errs, fmt.Errorf("only %d of %d jobs have ended", len(r.mu.results), r.mu.expected))

@@ -12,6 +12,7 @@ func TestReport(t *testing.T) {
 	if err := os.MkdirAll(workDir, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	const passing = "=== RUN   TestA\n    a_test.go:1: noise\n--- PASS: TestA (0.00s)\n"
 	exit := errors.New("exit status 1")
 	for name, c := range map[string]struct {
@@ -31,6 +32,7 @@ func TestReport(t *testing.T) {
 		var out strings.Builder
 		r := newReport(&out, false)
 		r.expect(make([]job, c.jobs))
+
 		j := job{selection: selection{target: "quick", pkg: &testPackage{ImportPath: "walrelay/a"}, tests: []string{"TestA"}}}
 		r.add(result{job: j, output: c.output, err: c.exit})
 		err := r.finish(nil)

@@ -35,6 +35,7 @@ func listPackages(ctx context.Context) ([]*testPackage, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list packages: %w", err)
 	}
+
 	listed := map[string]*testPackage{}
 	var packages []*testPackage
 	for decoder := json.NewDecoder(bytes.NewReader(out)); decoder.More(); {
@@ -45,11 +46,13 @@ func listPackages(ctx context.Context) ([]*testPackage, error) {
 		if err := decoder.Decode(&entry); err != nil {
 			return nil, fmt.Errorf("read the output of go list: %w", err)
 		}
+
 		listed[entry.ImportPath] = &entry.testPackage
 		path, isBinary := strings.CutSuffix(entry.ImportPath, ".test") // listed after its package
 		if !isBinary {
 			continue
 		}
+
 		t := listed[path]
 		t.usesHarness = slices.ContainsFunc(entry.Deps, func(dep string) bool { return strings.Fields(dep)[0] == "walrelay/test/harness" })
 		t.shortened = t.usesHarness
@@ -91,6 +94,7 @@ func expand(ctx context.Context, selections []selection, pattern string) ([]job,
 	if err != nil {
 		return nil, fmt.Errorf("-run: %w", err)
 	}
+
 	var jobs []job
 	listed := map[string][]string{} // by binary
 	for _, s := range selections {
@@ -106,10 +110,12 @@ func expand(ctx context.Context, selections []selection, pattern string) ([]job,
 				return nil, err
 			}
 		}
+
 		tests, err := s.choose(listed[s.binary()], wanted)
 		if err != nil {
 			return nil, err
 		}
+
 		size := max(1, len(tests))
 		if s.separately {
 			size = 1

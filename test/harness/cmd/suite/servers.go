@@ -69,6 +69,7 @@ func sessionCPU(server *localdev.Server) (total time.Duration) {
 	if server == nil {
 		return 0
 	}
+
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", server.Pid()))
 	if err != nil {
 		return 0

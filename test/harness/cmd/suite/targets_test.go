@@ -53,10 +53,12 @@ func TestCIRunsEveryTarget(t *testing.T) {
 			t.Errorf(".ci/run does not run make %s", target)
 		}
 	}
+
 	suites := matches(`(?m)^\t\w+ +Suite = "(\w+)"`, read(t, "test/harness/suite.go"))
 	if len(suites) == 0 {
 		t.Fatal("no suite was found in test/harness/suite.go")
 	}
+
 	for _, name := range slices.Concat(suites, matches(`(?m)^test-(\w+):.*## `, read(t, "Makefile"))) {
 		if !slices.Contains(extended, name) && !slices.Contains([]string{"fast", "all", "extended"}, name) {
 			t.Errorf("%s is not in extended, so CI does not run it", name)
@@ -71,6 +73,7 @@ func TestCIRunsEveryPackage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, dir := range slices.Compact(matches(`(?m)^(.*)/[^/\n]*$`, string(files))) {
 		inFull := func(s selection) bool {
 			return s.pkg != nil && s.pkg.name() == dir && len(s.tests) == 0 && !(s.pkg.shortened && slices.Contains(s.flags, "-test.short"))
@@ -87,6 +90,7 @@ func TestCILeavesAFixedList(t *testing.T) {
 	if len(p.omitted) > 0 {
 		t.Errorf("make test-all omits %q", p.omitted)
 	}
+
 	p.ci = true
 	inCI := selectAll(t, p)
 	var left []string
@@ -95,11 +99,13 @@ func TestCILeavesAFixedList(t *testing.T) {
 			left = append(left, strings.TrimSpace(s.target+" "+s.variant))
 		}
 	}
+
 	want := []string{"chaos wal,exactly-once", "chaos polling,exactly-once", "chaos keep,exactly-once", "chaos messages,exactly-once",
 		"apicurio", "frameworks", "versions postgres-16", "versions postgres-17", "versions postgres-18"}
 	if left = slices.Compact(left); !slices.Equal(left, want) {
 		t.Errorf("CI leaves %q, want %q", left, want)
 	}
+
 	for _, s := range inCI {
 		for _, test := range s.except {
 			elsewhere := func(other selection) bool { return other.pkg == s.pkg && slices.Contains(other.tests, test) }
@@ -108,6 +114,7 @@ func TestCILeavesAFixedList(t *testing.T) {
 			}
 		}
 	}
+
 	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "frameworks", "PostgreSQL 17", "releases before the latest",
 		"TestOperatorActions", "packaging", "further PostgreSQL versions", "two thirds"} {
 		if !strings.Contains(strings.Join(p.omitted, "\n"), what) {
@@ -132,6 +139,7 @@ func TestChoose(t *testing.T) {
 			t.Errorf("got %v, %v; want %s", got, err, c.want)
 		}
 	}
+
 	if _, err := (selection{pkg: &testPackage{}, tests: []string{"TestRenamed"}}).choose(all, everything); err == nil {
 		t.Error("a test that does not exist was accepted")
 	}

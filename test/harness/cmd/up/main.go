@@ -36,11 +36,13 @@ func main() {
 		fmt.Fprintf(os.Stderr, "usage: up [flags] -- command [argument ...]\n")
 		flag.PrintDefaults()
 	}
+
 	flag.Parse()
 	if flag.NArg() == 0 {
 		flag.Usage()
 		os.Exit(2)
 	}
+
 	code, err := run(*postgres, *kafka, !*offline, flag.Args())
 	if err != nil {
 		logf("%v", err)
@@ -67,6 +69,7 @@ func run(postgres, kafka, fetch bool, command []string) (code int, err error) {
 		return 1, err
 	}
 	defer work.Remove()
+
 	notRun := filepath.Join(work.Path, "not-run")
 	os.Setenv(harness.EnvNotRun, notRun)
 	if fetch {
@@ -99,6 +102,7 @@ func (s *servers) start(ctx context.Context, postgres, kafka, fetch bool) error 
 		if len(majors) == 0 {
 			harness.Note("tests with PostgreSQL", "none is installed and nothing may be fetched")
 		}
+
 		for _, major := range majors {
 			group.Go(func() error { return s.startPostgres(ctx, major) })
 		}
@@ -106,6 +110,7 @@ func (s *servers) start(ctx context.Context, postgres, kafka, fetch bool) error 
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
 	var endpoints harness.Endpoints
 	for _, server := range s.postgres {
 		endpoints = append(endpoints, harness.EndpointOf(server))
@@ -130,6 +135,7 @@ func (s *servers) startKafka(ctx context.Context, fetch bool) error {
 	if !cluster.Real {
 		harness.Note("tests with Apache Kafka", "ran with kfake: "+why)
 	}
+
 	s.Lock()
 	defer s.Unlock()
 	s.kafka = cluster
@@ -146,6 +152,7 @@ func (s *servers) startPostgres(ctx context.Context, major int) error {
 	if server == nil {
 		return err
 	}
+
 	s.Lock()
 	defer s.Unlock()
 	s.postgres = append(s.postgres, server)
@@ -187,6 +194,7 @@ func (s *servers) stop(failed bool) error {
 		}
 		errs = append(errs, server.Close())
 	}
+
 	if s.kafka != nil {
 		if failed && s.kafka.LogPath() != "" {
 			logf("log kept: %s", harness.KeepLog(s.kafka.LogPath(), "kafka"))
@@ -205,13 +213,16 @@ func reportNotRun(path string) error {
 	if err != nil {
 		return err
 	}
+
 	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 	slices.Sort(lines)
 	lines = slices.Compact(lines)
 	fmt.Fprintf(os.Stderr, "\n======== NOT RUN ON THIS MACHINE (%d) ========\n", len(lines))
+
 	for _, line := range lines {
 		fmt.Fprintln(os.Stderr, "  "+line)
 	}
+
 	fmt.Fprintln(os.Stderr)
 	required := slices.DeleteFunc(lines, func(line string) bool { return strings.HasSuffix(line, harness.OptionalSuffix) })
 	if len(required) > 0 && os.Getenv(harness.EnvStrict) != "" {

@@ -44,6 +44,7 @@ func TestJSONFieldsAndMissingKeys(t *testing.T) {
 				table.Columns[i].Seen = append(table.Columns[i].Seen, Count{Value: value, Rows: 1})
 			}
 		}
+
 		g := Of(table)
 		settings := formatSettings(g)
 		warnings := strings.Join(g.Warnings, "\n")

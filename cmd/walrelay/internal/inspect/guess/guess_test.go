@@ -186,6 +186,7 @@ func TestEventStreamAndNullFlag(t *testing.T) {
 	table := describe(t, "events", "id bigint | pk serial", "stream text | notnull", "version integer | notnull",
 		"type text | notnull", "data jsonb | notnull", "published boolean | default=false seen=false,NULL")
 	table.Indexes = append(table.Indexes, Index{Columns: []string{"stream", "version"}, Unique: true})
+
 	got := formatSettings(Of(table))
 	for _, want := range []string{
 		"OUTBOX_COLUMN_AGGREGATE_ID=stream\n",
@@ -207,6 +208,7 @@ func TestProblems(t *testing.T) {
 		!strings.Contains(g.Problems[1].Text, "RELAY_EXISTING_ROWS=skip") {
 		t.Errorf("problems %+v", g.Problems)
 	}
+
 	g = Of(describe(t, "outbox", "id bigint | notnull", "topic text | notnull", "payload jsonb | notnull", "sent boolean | notnull"))
 	if len(g.Problems) != 1 || g.Problems[0].Fix != `CREATE UNIQUE INDEX CONCURRENTLY ON "public"."outbox" ("id")` {
 		t.Errorf("problems %+v", g.Problems)
@@ -220,6 +222,7 @@ func TestPublishedStatusSuggestions(t *testing.T) {
 	if got := formatSettings(Of(table)); !strings.Contains(got, "# OUTBOX_PUBLISHED=state=DELIVERED | state=PUBLISHED") {
 		t.Errorf("without a constraint:\n%s", got)
 	}
+
 	// This constraint would reject setting the timestamp alone, so the status must be set too.
 	table.Checks = []string{"CHECK (((state = 'dispatched'::text) = (delivered_at IS NOT NULL)))"}
 	if got := formatSettings(Of(table)); !strings.Contains(got, "\nOUTBOX_PENDING=state=NEW\nOUTBOX_PUBLISHED=state=dispatched\n") {

@@ -22,6 +22,7 @@ func describe(t *testing.T, name string, lines ...string) Table {
 		if !ok {
 			t.Fatalf("%q has no type", line)
 		}
+
 		c := Column{Name: column, Type: kind}
 		for word := range strings.FieldsSeq(after) {
 			key, value, _ := strings.Cut(word, "=")
