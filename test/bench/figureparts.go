@@ -10,19 +10,24 @@ import (
 
 // The keys of figures.Parts.
 const (
-	latencyPart  = "latency"
-	catchUpPart  = "catch-up"
-	sizingPart   = "sizing"
-	busyPart     = "busy"
-	largePart    = "large-events"
-	snapshotPart = "old-snapshot"
+	latencyPart    = "latency"
+	catchUpPart    = "catch-up"
+	sizingPart     = "sizing"
+	busyPart       = "busy"
+	largePart      = "large-events"
+	snapshotPart   = "old-snapshot"
+	replicatedPart = "replicated"
 )
 
 const (
 	lowRate, highRate = 200, 2000 // events per second
+	replicatedRate    = 100       // leaves the machine unsaturated with three brokers, also for Debezium
 
 	// Debezium first publishes warmUpBacklogs of warmUpFactor times the usual size.
 	warmUpBacklogs, warmUpFactor = 2, 2
+
+	// The broker first commits transactions for this many times the length of the main measurement.
+	transactionWarmUpFactor = 9
 )
 
 var (
@@ -44,6 +49,8 @@ func (s figureSizes) shortWindow() time.Duration  { return s.window() / 2 }
 func (s figureSizes) sizingWindow() time.Duration { return s.window() * 3 / 2 }
 func (s figureSizes) snapshotRows() int           { return s.Rows / 2 }
 
+func (s figureSizes) transactionWarmUp() time.Duration { return s.window() * transactionWarmUpFactor }
+
 // figurePart is a group of phases whose results are saved together.
 type figurePart struct {
 	name   string
@@ -51,12 +58,17 @@ type figurePart struct {
 	phases []peerPhase
 }
 
-// warmUp lets the JVMs of Debezium and the broker compile their code for both a backlog and single events.
-func (s figureSizes) warmUp() figurePart {
-	return figurePart{"warm-up", []string{"debezium-tuned"}, []peerPhase{
-		{name: "backlog", rounds: warmUpBacklogs, measure: sized((*database).peerDrain, warmUpFactor*s.Rows, 0)},
-		{name: "latency", rounds: 1, measure: sized((*database).peerLatency, 0, s.window(), highRate, highRate, lowRate)},
-	}}
+// warmUps let the JVMs of Debezium and the broker compile their code for a backlog, single events and transactions.
+func (s figureSizes) warmUps() []figurePart {
+	return []figurePart{
+		{"warm-up of Debezium", []string{"debezium-tuned"}, []peerPhase{
+			{name: "backlog", rounds: warmUpBacklogs, measure: sized((*database).peerDrain, warmUpFactor*s.Rows, 0)},
+			{name: "latency", rounds: 1, measure: sized((*database).peerLatency, 0, s.window(), highRate, highRate, lowRate)},
+		}},
+		{"warm-up of transactions", []string{exactlyOnce}, []peerPhase{
+			{name: "latency", rounds: 1, measure: sized((*database).peerLatency, 0, s.transactionWarmUp(), lowRate)},
+		}},
+	}
 }
 
 // parts lists what is published. after returns the time at which a share of the whole run has passed.
@@ -71,18 +83,19 @@ func (s figureSizes) parts(rounds int, after func(share float64) time.Time) []fi
 		sizing = append(sizing, peerPhase{name: "steady load", prefix: ratePrefix(rate), rounds: 1, measure: sized(holdRate(rate), 0, s.sizingWindow())})
 	}
 
-	largeDrain := phase("catch-up", 0.92, (*database).largeDrain)
+	largeDrain := phase("catch-up", 0.60, (*database).largeDrain)
 	largeDrain.warmUp = true
 	return []figurePart{
-		{latencyPart, latencyPeers, []peerPhase{phase("latency", 0.50, s.latencyTrial)}},
-		{catchUpPart, figurePeers, []peerPhase{phase("catch-up", 0.70, (*database).peerDrain)}},
+		{latencyPart, latencyPeers, []peerPhase{phase("latency", 0.32, s.latencyTrial)}},
+		{catchUpPart, figurePeers, []peerPhase{phase("catch-up", 0.45, (*database).peerDrain)}},
 		{sizingPart, []string{"walrelay"}, sizing},
-		{busyPart, slices.Concat(comparedPeers, []string{polling}), []peerPhase{phase("insert", 0.87, bulkInsert().trial)}},
+		{busyPart, slices.Concat(comparedPeers, []string{polling}), []peerPhase{phase("insert", 0.56, bulkInsert().trial)}},
 		// Debezium's heap grows with large events, so they follow the parts that report its memory for small ones.
-		{largePart, comparedPeers, []peerPhase{largeDrain, phase("latency", 0.95, sized((*database).largeLatency, 0, s.shortWindow(), lowRate))}},
+		{largePart, comparedPeers, []peerPhase{largeDrain, phase("latency", 0.62, sized((*database).largeLatency, 0, s.shortWindow(), lowRate))}},
 		{snapshotPart, comparedPeers, []peerPhase{
-			phase("latency", 1, sized(underSnapshot((*database).agedLatency), s.snapshotRows(), s.shortWindow(), lowRate)),
+			phase("latency", 0.65, sized(underSnapshot((*database).agedLatency), s.snapshotRows(), s.shortWindow(), lowRate)),
 		}},
+		{replicatedPart, replicatedPeers, []peerPhase{phase("latency", 1, (*database).peerLatency)}},
 	}
 }
 

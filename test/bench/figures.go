@@ -58,7 +58,7 @@ func makeFigures(args []string) error {
 	flags := flag.NewFlagSet(figuresCommand, flag.ExitOnError)
 	render := flags.Bool("render", false, "measure nothing, and write the pages from "+figuresFile)
 	resume := flags.Bool("resume", false, "measure only the parts that a failed run of this commit has not saved, with that run's sizes")
-	within := flags.Duration("within", 17*time.Minute, "omit later rounds in order to finish in about this time")
+	within := flags.Duration("within", 35*time.Minute, "omit later rounds in order to finish in about this time")
 	flags.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds")
 	flags.IntVar(&f.Sizes.Rows, "rows", 100_000, "rows of a backlog")
 	flags.IntVar(&f.Sizes.BusyRows, "busy-rows", 3_000_000, "rows of the bulk job")
@@ -92,7 +92,7 @@ func makeFigures(args []string) error {
 	return err
 }
 
-// measureFigures measures the parts that f lacks, and saves f after each. All parts share one JVM for Debezium.
+// measureFigures measures the parts that f lacks, and saves f after each. Those on one broker share a JVM for Debezium.
 func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Duration) (err error) {
 	all, err := b.selectedPeers(ctx, figurePeers)
 	if err != nil {
@@ -116,8 +116,12 @@ func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Dura
 	trialLimit := max(2*time.Minute, within/8)
 	b.rows = f.Sizes.Rows
 	b.busyRows = f.Sizes.BusyRows
-	if _, err := b.measurePart(ctx, f.Sizes.warmUp(), all, drainLimit); err != nil {
-		return err
+	b.duration = f.Sizes.window()
+	b.rates = []int{replicatedRate, lowRate}
+	for _, part := range f.Sizes.warmUps() {
+		if _, err := b.measurePart(ctx, part, all, drainLimit); err != nil {
+			return err
+		}
 	}
 
 	var failed []error
@@ -149,13 +153,6 @@ func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Dura
 
 func (b *bench) measurePart(ctx context.Context, part figurePart, all []peer, limit time.Duration) ([]peerResult, error) {
 	b.logf("== %s", part.name)
-	var peers []peer
-	for _, id := range part.peers {
-		p := all[slices.IndexFunc(all, func(p peer) bool { return p.id == id })]
-		p.drainOnly = false
-		peers = append(peers, p)
-	}
-
 	// A trial that hangs must not use up the time of the others.
 	for i := range part.phases {
 		part.phases[i].trialLimit = limit
@@ -165,6 +162,21 @@ func (b *bench) measurePart(ctx context.Context, part figurePart, all []peer, li
 	if err := execute(ctx, b.pg.SocketURL("postgres"), "ALTER SYSTEM SET autovacuum = off", "SELECT pg_reload_conf()"); err != nil {
 		return nil, err
 	}
+	if part.name == replicatedPart {
+		// Debezium needs a new JVM for the other cluster.
+		if err := closePeers(all); err != nil {
+			return nil, err
+		}
+		return b.raceReplicated(ctx, part.phases)
+	}
+
+	var peers []peer
+	for _, id := range part.peers {
+		p := all[slices.IndexFunc(all, func(p peer) bool { return p.id == id })]
+		p.drainOnly = false
+		peers = append(peers, p)
+	}
+
 	if part.name == busyPart {
 		return b.alternateBusy(ctx, peers, part.phases)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -35,6 +36,22 @@ func TestPagesShowTheSavedFigures(t *testing.T) {
 			t.Errorf("the pages were rendered without the part %s", name)
 		}
 		f.Parts[name] = results
+	}
+}
+
+func TestDebeziumGetsItsBetterLinger(t *testing.T) {
+	measured := func(peer string, p50 float64) peerResult {
+		r := peerResult{ID: peer}
+		r.record(fmt.Sprintf("p50 at %d commits/s", replicatedRate), p50, "ms")
+		return r
+	}
+	column := figureTables()["summary"].columns[1]
+
+	for lingering, want := range map[float64]string{9: debeziumLingerPeer, 11: "debezium-tuned"} {
+		f := figures{Parts: map[string][]peerResult{replicatedPart: {measured("debezium-tuned", 10), measured(debeziumLingerPeer, lingering)}}}
+		if got := f.shown(replicatedPart, column).ID; got != want {
+			t.Errorf("with %v ms against 10: got %s, want %s", lingering, got, want)
+		}
 	}
 }
 

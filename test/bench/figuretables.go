@@ -14,7 +14,10 @@ type figureTable struct {
 }
 
 // figureColumn selects a peer, and the prefix of the names of its series.
-type figureColumn struct{ title, peer, prefix string }
+type figureColumn struct {
+	title, peer, prefix string
+	alternative         string // the same program with another setting; see figures.shown
+}
 
 type figureRow struct {
 	title, part, series string
@@ -27,13 +30,14 @@ func figureTables() map[string]figureTable {
 	relay := column("walrelay", "walrelay")
 	debezium := column("Debezium, tuned", "debezium-tuned")
 	worker := column("Polling worker", "worker")
+	debezium.alternative = debeziumLingerPeer
 	compared := []figureColumn{relay, debezium, worker}
 	deleting := column("With `delete`", "delete")
 	keeping := column("With `keep`", "keep")
 
 	var rates []figureColumn
 	for _, rate := range sizingRates {
-		rates = append(rates, figureColumn{grouped(rate) + " events/s", "walrelay", ratePrefix(rate)})
+		rates = append(rates, figureColumn{title: grouped(rate) + " events/s", peer: "walrelay", prefix: ratePrefix(rate)})
 	}
 
 	lowest := slices.Min[[]float64]
@@ -61,11 +65,21 @@ func figureTables() map[string]figureTable {
 	steady := func(part string, more ...figureRow) []figureRow {
 		return append([]figureRow{p50(part, lowRate), p99(part, lowRate), serverCPU(part, lowRate)}, more...)
 	}
+	onCluster := func(rate int) []figureRow {
+		return []figureRow{
+			p50(replicatedPart, rate), directP50(replicatedPart, rate), p99(replicatedPart, rate),
+			atRate("The machine's CPU", "%", "machine CPU", nil)(replicatedPart, rate),
+		}
+	}
+	withReplicas := func(title, series string) figureRow {
+		return atRate(title+" with three replicas", "ms", series, lowest)(replicatedPart, replicatedRate)
+	}
 	longestWait := figureRow{"Longest wait during a bulk job, ms", busyPart, "insert: longest wait", lowest}
 
 	return map[string]figureTable{
 		"summary": {columns: compared, brief: true, ranked: true, rows: []figureRow{
 			p50(latencyPart, lowRate), p99(latencyPart, lowRate), p50(latencyPart, highRate), p99(latencyPart, highRate),
+			withReplicas("Median latency", "p50"), withReplicas("p99 latency", "p99"),
 			catchUp(catchUpPart), memory(catchUpPart), cpu(latencyPart, lowRate), serverCPU(latencyPart, lowRate), catchUpCost(catchUpPart), longestWait,
 		}},
 		"latency": {columns: compared, ranked: true, rows: []figureRow{
@@ -79,6 +93,14 @@ func figureTables() map[string]figureTable {
 		"catch-up": {columns: []figureColumn{relay, deleting, keeping, debezium, worker}, ranked: true, rows: []figureRow{
 			catchUp(catchUpPart), catchUpCost(catchUpPart), {"Process CPU in catch-up, µs/event", catchUpPart, "catch-up CPU", lowest}, memory(catchUpPart),
 		}},
+		"replicated": {
+			columns: []figureColumn{
+				relay, column("Polling with `NOTIFY`", notifyPeer), column("Exactly-once", exactlyOnce),
+				column("Debezium, `linger.ms=0`", debezium.peer), column("Debezium, `linger.ms=5`", debeziumLingerPeer), worker,
+			},
+			ranked: true,
+			rows:   slices.Concat(onCluster(replicatedRate), onCluster(lowRate)),
+		},
 		"large-events": {columns: compared, ranked: true, rows: steady(largePart, catchUp(largePart), catchUpCost(largePart), memory(largePart))},
 		"old-snapshot": {columns: compared, ranked: true, rows: steady(snapshotPart)},
 		"busy": {columns: []figureColumn{relay, column("walrelay, polling", polling), debezium, worker}, ranked: true, rows: []figureRow{
