@@ -67,9 +67,14 @@ func (s *failureStats) observeAge(oldest time.Duration) {
 	}
 }
 
-// record counts a failure.
+// record counts a failure, and reports it as the latest one.
 func (s *failureStats) record(f Refusal) {
 	f.At = time.Now()
+	s.count(f)
+}
+
+// count counts a failure. One without a time is expected, and is not reported as the latest.
+func (s *failureStats) count(f Refusal) {
 	if s.onRecord != nil {
 		s.onRecord(f)
 	}
@@ -78,14 +83,9 @@ func (s *failureStats) record(f Refusal) {
 	defer s.mu.Unlock()
 
 	s.mu.counts[f.Reason]++
-	s.mu.last = f
-}
-
-// count counts a failure that is expected, and so is not reported as the latest one.
-func (s *failureStats) count(reason string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.counts[reason]++
+	if !f.At.IsZero() {
+		s.mu.last = f
+	}
 }
 
 // shouldLog returns true once for each reason, until records are no longer delayed. The failure of
@@ -142,12 +142,13 @@ func (s *failureStats) parseDebugLog(msg string, keyvals []any) {
 		if found[2] == kerr.ConcurrentTransactions.Message {
 			continue // normal while markers are written; warnIfBlocked reports it if it persists
 		}
-		if found[2] == kerr.NotLeaderForPartition.Message && s.isNew(topic) {
-			s.count(found[2]) // the metadata names the leader before that broker has created the partition
+
+		f := Refusal{Reason: found[2], Topic: topic, Text: found[2]}
+		if f.Reason == kerr.NotLeaderForPartition.Message && s.isNew(topic) {
+			s.count(f) // the metadata names the leader before that broker has created the partition
 			continue
 		}
 
-		f := Refusal{Reason: found[2], Topic: topic, Text: found[2]}
 		s.record(f)
 		if s.shouldLog(f.Reason) {
 			s.log.Warn("kafka returned a retriable error: retrying the records", "topic", topic, "reason", f.Reason, "remedy", retriableHint(f.Reason))

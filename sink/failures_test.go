@@ -110,6 +110,24 @@ func TestLeaderOfNewTopicMayBeLate(t *testing.T) {
 	}
 }
 
+func TestLaneCountsTheLateLeaderOfNewTopic(t *testing.T) {
+	t.Parallel()
+	s := startShared(t, startFake(t))
+	lane := newSource(t, s).Lane
+	s.topics.get("new").createdAt.Store(new(time.Now()))
+
+	lane.s.mu.Lock()
+	lane.topics["new"] = &laneTopic{records: 1}
+	lane.s.mu.Unlock()
+	lane.records.Store(1)
+	defer lane.records.Store(0)
+
+	s.failures.parseDebugLog("produced", []any{"to", "new[0{retrying@-1,1(NOT_LEADER_FOR_PARTITION: x)}]"})
+	if counts, last := lane.Refusals(); counts["NOT_LEADER_FOR_PARTITION"] != 1 || last.Reason != "" {
+		t.Errorf("counted %v, and reported %+v", counts, last)
+	}
+}
+
 func TestOutageIsLoggedOnceForAllTopics(t *testing.T) {
 	const topics = 50
 	log := &logBuffer{}

@@ -109,7 +109,9 @@ func (s *shared) attribute(f Refusal) {
 			maps.Copy(counts, l.refusals) // Refusals has returned the old map
 			counts[f.Reason]++
 			l.refusals = counts
-			l.lastRefusal = f
+			if !f.At.IsZero() {
+				l.lastRefusal = f
+			}
 		}
 	}
 }
