@@ -57,11 +57,15 @@ func fetchFirst(ctx context.Context, cfg Config, releases []Release, progress fu
 	return found, nil
 }
 
-// tryInOrder calls download until a release is not refused. If all are, it starts again with exponential backoff.
-// The first release gets two attempts before the others, so that a single refusal does not select an older one.
+// tryInOrder calls download until a release is not refused, with exponential backoff. It tries the older releases only
+// once, after the first has been refused twice. If they are refused too, the repository probably limits the rate.
 func tryInOrder(ctx context.Context, releases []Release, pause time.Duration, download func(Release) error) error {
-	candidates := releases[:1]
 	for attempt := 1; ; attempt++ {
+		candidates := releases[:1]
+		if attempt == 2 {
+			candidates = releases
+		}
+
 		for _, release := range candidates {
 			if err := download(release); !errors.Is(err, errRefused) {
 				return err
@@ -78,7 +82,6 @@ func tryInOrder(ctx context.Context, releases []Release, pause time.Duration, do
 		case <-time.After(pause):
 		}
 		pause *= 2
-		candidates = releases
 	}
 }
 

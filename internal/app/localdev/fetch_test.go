@@ -135,6 +135,7 @@ func TestUnpublishedReleaseIsSkipped(t *testing.T) {
 		"the newest is missing": {unpublished: 1, want: Releases()[1]},
 		"two are missing":       {unpublished: 2, want: Releases()[2]},
 		"one refusal":           {refusals: 1, want: Releases()[0]},
+		"a lasting rate limit":  {refusals: len(releases) + 3, want: Releases()[0]},
 	} {
 		var requests atomic.Int64
 		repository := fakeRepository(t, func(path string) int {
