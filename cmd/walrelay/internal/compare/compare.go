@@ -65,6 +65,11 @@ func All() []Mode {
 	}
 }
 
+// modeIndex returns a mode's position in All. It also selects the mode's colour, which is the same in every chart and report.
+func modeIndex(mode string) int {
+	return slices.IndexFunc(All(), func(m Mode) bool { return m.Name == mode })
+}
+
 // selected returns the named modes in that order, each once.
 func selected(names []string) []Mode {
 	modes := slices.DeleteFunc(All(), func(m Mode) bool { return !slices.Contains(names, m.Name) })

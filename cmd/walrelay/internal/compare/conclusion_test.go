@@ -91,6 +91,19 @@ func TestModesKeepTheGivenOrder(t *testing.T) {
 	}
 }
 
+// Scripts may select a mode by its position.
+func TestJSONKeepsTheUsualOrder(t *testing.T) {
+	r := Report{Modes: []Result{{Mode: "polling"}, {Mode: "wal"}}}
+	var out strings.Builder
+	if err := r.JSON(&out); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, after, _ := strings.Cut(out.String(), `"wal"`); !strings.Contains(after, `"polling"`) || r.Modes[0].Mode != "polling" {
+		t.Errorf("the report has %v, and its JSON is\n%s", r.Modes, &out)
+	}
+}
+
 func TestStageBarsShareOneScale(t *testing.T) {
 	bars := report(t).stageBars()
 	for _, want := range []string{`class="b0" style="width:1.00%"`, `class="b1" style="width:100.00%"`} {

@@ -6,7 +6,6 @@ import (
 	"html"
 	"io"
 	"math"
-	"slices"
 	"strings"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
@@ -80,11 +79,6 @@ func (r *Report) summary() string {
 	return out.String()
 }
 
-// colour is the index of a mode's colour, the same in every chart and every report.
-func colour(mode string) int {
-	return slices.IndexFunc(All(), func(m Mode) bool { return m.Name == mode })
-}
-
 func (r *Report) totals() string {
 	var out strings.Builder
 	for _, m := range r.Modes {
@@ -130,7 +124,7 @@ func (r *Report) skipped() string {
 func (r *Report) legend() string {
 	var out strings.Builder
 	for _, m := range r.Modes {
-		out.WriteString(markup(`<span><i class="b%d"></i>%s</span>`, colour(m.Mode), m.Mode))
+		out.WriteString(markup(`<span><i class="b%d"></i>%s</span>`, modeIndex(m.Mode), m.Mode))
 	}
 	return `<div class="legend">` + out.String() + "</div>"
 }
@@ -156,7 +150,7 @@ func (r *Report) stageBars() string {
 			median := m.Spans[i].P50
 			out.WriteString(
 				markup(`<div class="row"><span>%s</span><div class="stack"><span class="b%d" style="width:%.2f%%"></span></div><span>%s ms</span></div>`+"\n",
-					m.Mode, colour(m.Mode), 100*median/longest, ms(median)))
+					m.Mode, modeIndex(m.Mode), 100*median/longest, ms(median)))
 		}
 	}
 
@@ -254,7 +248,7 @@ func (r *Report) percentiles() figure {
 			fmt.Fprintf(&path, "%s%.1f %.1f", command, f.x(step/rarest), f.y(s.of(ms64(max(m.total.Min(), m.total.ValueAtPercentile(p))))))
 		}
 
-		f.shapes = append(f.shapes, shape{mode: m.Mode, n: colour(m.Mode), path: path.String()})
+		f.shapes = append(f.shapes, shape{mode: m.Mode, n: modeIndex(m.Mode), path: path.String()})
 	}
 
 	return f
@@ -295,7 +289,7 @@ func (r *Report) distribution() figure {
 			fmt.Fprintf(&path, "L%.1f %.1fL%.1f %.1f", f.x(float64(b)/bins), f.y(v/most), f.x(float64(b+1)/bins), f.y(v/most))
 		}
 		fmt.Fprintf(&path, "L%.1f %.1fZ", f.x(1), f.y(0))
-		f.shapes = append(f.shapes, shape{mode: m.Mode, n: colour(m.Mode), path: path.String()})
+		f.shapes = append(f.shapes, shape{mode: m.Mode, n: modeIndex(m.Mode), path: path.String()})
 	}
 
 	return f

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -79,11 +80,14 @@ func (r *Result) fill(j *journal, from time.Time) {
 	}
 }
 
-// JSON writes the report as JSON.
+// JSON writes the report as JSON. The modes are in the order of All, because scripts may rely on their positions.
 func (r *Report) JSON(w io.Writer) error {
+	sorted := *r
+	sorted.Modes = slices.SortedFunc(slices.Values(r.Modes), func(a, b Result) int { return modeIndex(a.Mode) - modeIndex(b.Mode) })
+
 	enc := json.NewEncoder(w)
 	enc.SetIndent("", "  ")
-	return enc.Encode(r)
+	return enc.Encode(sorted)
 }
 
 // load describes the workload.
