@@ -2,6 +2,7 @@ package router
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -63,22 +64,22 @@ func (r *Router) Columns() []string {
 func (r *Router) Missing(name string) error {
 	for _, a := range r.columns {
 		if a.name == name && !a.optional {
-			return fmt.Errorf("%s names the column %s, which the table does not have: %s", a.setting, clip(name), a.correction())
+			return fmt.Errorf("%s names the column %s, which the table does not have: %w", a.setting, clip(name), a.correction())
 		}
 	}
 	return nil
 }
 
 // correction tells the user how to correct the name of a missing column.
-func (c columnRef) correction() string {
+func (c columnRef) correction() error {
 	const maxTypoDistance = 2
 
 	if c.setting == "ROUTER_TOPIC" {
 		if near, distance := spelling.Nearest(strings.ToLower(c.name), builtInPlaceholders); distance <= maxTypoDistance {
-			return "did you mean {" + string(near) + "}?"
+			return spelling.Suggestion("{" + near + "}")
 		}
 	}
-	return "correct the name (it is case-sensitive)"
+	return errors.New("correct the name (it is case-sensitive)")
 }
 
 // check rejects an event that lacks required columns, because it would be misrouted.

@@ -13,6 +13,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
+	"walrelay/internal/base/spelling"
 	"walrelay/router"
 )
 
@@ -80,22 +81,25 @@ func checkConfig(stdout, stderr io.Writer) error {
 		if _, err := fmt.Fprintf(stdout, "ok: %s%s of %s to %s\n", label, tablesOf(cfg), cfg.Database.Redacted(), strings.Join(cfg.Kafka.Brokers, ",")); err != nil {
 			return err
 		}
-
-		if columns := topicColumns(cfg.Router); len(columns) > 0 {
-			fmt.Fprintf(stderr, "note: %sROUTER_TOPIC needs the columns %q: walrelay doctor checks that the table has them\n", label, columns)
-		}
+		noteMisspeltPlaceholders(stderr, label, cfg.Router)
 	}
 
 	return nil
 }
 
-// topicColumns returns the placeholders of ROUTER_TOPIC that are not built in. Without the table, a misspelt one looks like a column.
-func topicColumns(cfg router.Config) []string {
+// noteMisspeltPlaceholders reports the columns of ROUTER_TOPIC that resemble a built-in placeholder. Only the table
+// could show whether they are mistakes.
+func noteMisspeltPlaceholders(w io.Writer, label string, cfg router.Config) {
 	r, err := router.New(cfg, "database")
 	if err != nil {
-		return nil // it may be valid with the real name of the database
+		return // it may be valid with the real name of the database
 	}
-	return slices.DeleteFunc(r.Columns(), func(name string) bool { return !strings.Contains(cfg.Topic, "{"+name+"}") })
+
+	for _, name := range r.Columns() {
+		if suggestion, ok := errors.AsType[spelling.Suggestion](r.Missing(name)); ok {
+			fmt.Fprintf(w, "note: %sROUTER_TOPIC takes {%s} from a column of that name: %v\n", label, name, suggestion)
+		}
+	}
 }
 
 // findSettings returns the setting that search names, or else those that mention it. It ignores case.

@@ -53,16 +53,17 @@ func TestConfigSearch(t *testing.T) {
 	}
 }
 
-func TestCheckListsTheColumnsOfTheTopic(t *testing.T) {
+func TestCheckNotesAMisspeltPlaceholder(t *testing.T) {
 	for topic, want := range map[string]string{
 		"{service}.{aggregate}": "",
-		"{service}.{agregate}":  `note: ROUTER_TOPIC needs the columns ["agregate"]: walrelay doctor checks that the table has them` + "\n",
+		"{service}.{agregate}":  "note: ROUTER_TOPIC takes {agregate} from a column of that name: did you mean {aggregate}?\n",
+		"{service}.{region}":    "",
 	} {
 		environ := map[string]string{
 			"DATABASE_URL":   "postgres://relay@127.0.0.1:1/shop",
 			"KAFKA_BROKERS":  "127.0.0.1:1",
 			"ROUTER_TOPIC":   topic,
-			"ROUTER_HEADERS": "tenant",
+			"ROUTER_HEADERS": "service",
 		}
 		if code, _, stderr := call(t, environ, "config", "--check"); code != exitOK || stderr != want {
 			t.Errorf("%s: exit code %d and %q, want %q", topic, code, stderr, want)

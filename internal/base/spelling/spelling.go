@@ -1,6 +1,11 @@
 // Package spelling finds the name that a misspelt one was meant to be.
 package spelling
 
+// Suggestion is the part of an error that proposes the intended name.
+type Suggestion string
+
+func (s Suggestion) Error() string { return "did you mean " + string(s) + "?" }
+
 // Nearest returns the known name closest to name, and its edit distance.
 func Nearest[Name ~string](name string, known []Name) (best Name, distance int) {
 	distance = len(name) + 100
