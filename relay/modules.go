@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"log/slog"
 	"runtime/debug"
+	"sync"
 )
 
 // The order of events depends on log messages of franz-go, which are not part of its API; see sink/logmessages.go.
@@ -13,6 +14,9 @@ const (
 )
 
 const unknownVersion = "unknown"
+
+// checkClient limits the warning to one per program, however many relays that has.
+var checkClient sync.Once
 
 // dependencies returns the modules of the running program, or nil if it was built without that information.
 func dependencies() []*debug.Module {

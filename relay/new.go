@@ -110,9 +110,7 @@ func New(o Options) (*Relay, error) {
 
 	r.maintenance = maintenance.New(tasks)
 
-	if outbox.Shard.First() && o.Member.Queries == nil { // not for each shard or table of a program
-		warnOfUntestedClient(o.Log, dependencies())
-	}
+	checkClient.Do(func() { warnOfUntestedClient(o.Log, dependencies()) })
 	return r, nil
 }
 
