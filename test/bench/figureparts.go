@@ -125,6 +125,7 @@ func (s figureSizes) latencyTrial(d *database, ctx context.Context, p peer, r *p
 	}
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
 
+	defer func(o options) { d.options = o }(d.options)
 	d.duration = s.window()
 	if err := d.latencyAtRates(ctx, p, proc, []int{lowRate}, r); err != nil {
 		return err
