@@ -72,7 +72,7 @@ func NewProcess() Process { return Process(processPrefix + rand.Text()) }
 func (p Process) RecordsSlot() bool { return strings.HasPrefix(string(p), processPrefix) }
 
 // Progress records how far the stream is settled and published. Settled is written after the rows
-// are settled, and Published before, so that no later stream resends a settled row. Both are in the
+// are settled, and Published before; see settleBatch in package replication. Both are in the
 // same database as the rows, so they remain valid after a crash, failover or restore.
 type Progress struct {
 	Settled   outbox.Position // all rows before it are settled; has no timeline; zero if unknown
