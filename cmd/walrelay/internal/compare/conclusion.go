@@ -69,7 +69,7 @@ func (r *Report) conclude() {
 	}
 
 	if first.replicas == 1 && len(headline) > 0 && r.measured("wal") && r.measured("polling+notify") {
-		r.Conclusion = append(r.Conclusion, "The topic was not replicated. With replicas, wal has little or no lead over polling+notify.")
+		r.Conclusion = append(r.Conclusion, "The topic was not replicated. With replicas, wal has a smaller lead over polling+notify, or none.")
 	}
 
 	for _, p := range r.supported(p50, p90, p99, p999) {
