@@ -8,6 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/shard"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )
@@ -123,4 +125,80 @@ func TestReshardWithAWaitingEvent(t *testing.T) {
 	f.Settled(t)
 	g.stop(t)
 	verifyOnce(t, f, w.Committed())
+}
+
+// Only the memory of an old shard shows that the events after a waiting one are published. It must keep
+// that knowledge while walrelay reshard waits for another relay to stop.
+func TestWaitingForReshardResendsNothing(t *testing.T) {
+	t.Parallel()
+	for name, interrupted := range map[string]bool{"completed": false, "interrupted": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			w := f.Writer(t)
+			waiting := withExistingTopic(t, f, w)
+			command(t, f, 0, "now has 2 shards", "reshard", "2", "--from-table")
+			old := start(t, f, 2).await(t, "streaming")
+			fixture.Commit(t, w, waiting)
+			write(t, w)
+			f.Events(t, 2*keys)
+
+			release := delayReshard(t, f)
+			b := fixture.Command(t, f.Environ(), "reshard", "1")
+			old.await(t, "waiting")
+			if _, err := kadm.NewClient(f.Kafka.Client(t)).CreateTopic(t.Context(), 1, -1, nil, waiting.Topic); err != nil {
+				t.Fatal(err)
+			}
+
+			if interrupted {
+				b.Kill(t)
+			} else {
+				release()
+				if code := b.Code(t); code != 0 {
+					t.Fatalf("exit code %d", code)
+				}
+			}
+
+			f.Settled(t)
+			old.stop(t)
+			verifyOnce(t, f, w.Committed())
+		})
+	}
+}
+
+// delayReshard holds the advisory lock of an unused shard, like a relay that is slow to stop.
+func delayReshard(t *testing.T, f *fixture.Fixture) (release func()) {
+	t.Helper()
+	conn := f.DB.Connect(t)
+	var tableOID uint32
+	if err := conn.QueryRow(t.Context(), "SELECT 'outbox'::regclass::oid").Scan(&tableOID); err != nil {
+		t.Fatal(err)
+	}
+
+	acquired, err := leader.New(conn.PgConn(), tableOID, shard.ID{Index: 1, Count: 3}).TryAcquire(t.Context())
+	if err != nil || !acquired {
+		t.Fatalf("acquired: %v, error: %v", acquired, err)
+	}
+	if _, err := conn.Exec(t.Context(), "SET idle_session_timeout = 0"); err != nil {
+		t.Fatal(err)
+	}
+
+	return func() { conn.Close(t.Context()) }
+}
+
+// A suspended relay can miss a change of the count and the change back. Only the absence of its name then
+// shows that others may have published.
+func TestReshardErasesTheLastLeader(t *testing.T) {
+	t.Parallel()
+	const countLeaders = `SELECT count(*) FROM walrelay_state WHERE snapshot LIKE '%"poller"%'`
+	f := newFixture(t)
+	g := start(t, f, 1).await(t, "streaming")
+	awaitSQL(t, f, "1", countLeaders)
+	g.stop(t)
+
+	command(t, f, 0, "now has 2 shards", "reshard", "2", "--from-table")
+	command(t, f, 0, "now has 1 shard", "reshard", "1", "--from-table")
+	if got := f.DB.Text(t, countLeaders); got != "0" {
+		t.Errorf("walrelay_state names %s leaders, want none", got)
+	}
 }
