@@ -101,10 +101,16 @@ func (m *Monitor) trackProgress(ctx context.Context) {
 func (m *Monitor) observeProgress() Progress {
 	p := m.relay.Progress()
 	m.stall.observePublished(time.Now(), p.Published)
-	if e := p.SessionError; e != nil && e.Reason != ReasonSwept {
-		m.sessionError.Store(e)
-	}
+	m.sessionError.Store(m.lastSessionError(p))
 	return p
+}
+
+// lastSessionError returns the error in p, or else the last one that was observed, or nil.
+func (m *Monitor) lastSessionError(p Progress) *Failure {
+	if e := p.SessionError; e != nil && e.Reason != ReasonSwept {
+		return e
+	}
+	return m.sessionError.Load()
 }
 
 func (m *Monitor) sampleDatabase(ctx context.Context) {
