@@ -123,7 +123,11 @@ func TestLinger(t *testing.T) {
 					time.Sleep(ms)
 					return p.percentile(100) - ms
 				}
-				wait(p.Hurry) // loads the topic
+
+				// The first record loads the topic. It can be sent before its linger has ended, and the
+				// next record then shares that deadline. The second flush clears it.
+				wait(p.Hurry)
+				wait(p.Hurry)
 
 				if got := wait(func() {}); got != c.unhurried {
 					t.Errorf("a record lingered for %v, want %v", got, c.unhurried)
