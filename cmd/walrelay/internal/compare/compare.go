@@ -32,7 +32,7 @@ type Options struct {
 	For     time.Duration // per mode, excluding the warm-up
 	Payload int           // approximate size in bytes
 	PerTx   int           // events per transaction
-	Modes   []string      // names from All; the report compares the first with the others
+	Modes   []string      // names from All, in the order of measurement
 
 	Relay   []string // command of the relay under test; it writes its trace to file descriptor 3
 	Environ []string // base environment of the relay
@@ -56,7 +56,7 @@ type Mode struct {
 	slot   bool     // needs a slot and a publication
 }
 
-// All returns the modes.
+// All returns the modes. The report compares the first with the others.
 func All() []Mode {
 	return []Mode{
 		{Name: "wal", what: "the write-ahead log, by logical replication", env: []string{"RELAY_MODE=wal"}, slot: true},

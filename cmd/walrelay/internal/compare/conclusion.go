@@ -48,8 +48,12 @@ func (r *Report) supported(wanted ...percentile) []percentile {
 
 func (r *Report) columns() []percentile { return r.supported(p50, p90, p99, p999, peak) }
 
-// conclude fills in the conclusion and the warnings from the measured modes.
+// conclude fills in the conclusion and the warnings from the measured modes. It first puts the
+// modes in the order of All, because scripts may rely on their positions.
 func (r *Report) conclude() {
+	slices.SortFunc(r.Modes, func(a, b Result) int { return modeIndex(a.Mode) - modeIndex(b.Mode) })
+	slices.SortFunc(r.Skipped, func(a, b Skipped) int { return modeIndex(a.Mode) - modeIndex(b.Mode) })
+
 	first := r.Modes[0]
 	headline := r.supported(p50, p99)
 	for _, p := range headline {
@@ -58,7 +62,7 @@ func (r *Report) conclude() {
 		}
 	}
 
-	// Iterate in reverse, so that by default the comparison with polling without NOTIFY comes first.
+	// Iterate in reverse, so that the comparison with polling without NOTIFY comes first.
 	for _, other := range slices.Backward(r.Modes[1:]) {
 		for _, p := range headline {
 			ours := p.value(first.Spans[0])

@@ -91,16 +91,19 @@ func TestModesKeepTheGivenOrder(t *testing.T) {
 	}
 }
 
-// Scripts may select a mode by its position.
-func TestJSONKeepsTheUsualOrder(t *testing.T) {
-	r := Report{Modes: []Result{{Mode: "polling"}, {Mode: "wal"}}}
-	var out strings.Builder
-	if err := r.JSON(&out); err != nil {
-		t.Fatal(err)
+// Scripts may select a mode or a conclusion by its position.
+func TestReportIgnoresTheOrderOfMeasurement(t *testing.T) {
+	r := Report{
+		Modes:   []Result{measured("polling", 100, 250, 500), measured("wal", 100, 0.5, 4)},
+		Skipped: []Skipped{{Mode: "polling+notify"}, {Mode: "wal"}},
 	}
 
-	if _, after, _ := strings.Cut(out.String(), `"wal"`); !strings.Contains(after, `"polling"`) || r.Modes[0].Mode != "polling" {
-		t.Errorf("the report has %v, and its JSON is\n%s", r.Modes, &out)
+	r.conclude()
+	if !strings.HasPrefix(r.Conclusion[0], "p50: wal is 500 times faster") {
+		t.Errorf("conclusion %q", r.Conclusion)
+	}
+	if r.Modes[0].Mode != "wal" || r.Skipped[0].Mode != "wal" {
+		t.Errorf("the first mode is %s, and the first skipped one is %s; want wal", r.Modes[0].Mode, r.Skipped[0].Mode)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -80,14 +79,11 @@ func (r *Result) fill(j *journal, from time.Time) {
 	}
 }
 
-// JSON writes the report as JSON. The modes are in the order of All, because scripts may rely on their positions.
+// JSON writes the report as JSON.
 func (r *Report) JSON(w io.Writer) error {
-	sorted := *r
-	sorted.Modes = slices.SortedFunc(slices.Values(r.Modes), func(a, b Result) int { return modeIndex(a.Mode) - modeIndex(b.Mode) })
-
 	enc := json.NewEncoder(w)
 	enc.SetIndent("", "  ")
-	return enc.Encode(sorted)
+	return enc.Encode(r)
 }
 
 // load describes the workload.
