@@ -183,7 +183,7 @@ func (s *session) notice(n *pgconn.Notice) {
 
 // endedSilently reports whether the connection ended without an error message, as it does when
 // wal_sender_timeout expires. If the server had not read the last status update, the relay sees a
-// TCP reset instead of EOF. During a simple query, pgx reports either as ErrConnClosed.
+// TCP reset instead of EOF. pgx reports ErrConnClosed if an earlier call has seen either.
 func endedSilently(err error) bool {
 	for _, end := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE, pgconn.ErrConnClosed, errWalsender, errSilent} {
 		if errors.Is(err, end) {
