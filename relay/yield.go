@@ -114,7 +114,7 @@ func (r *Relay) kafkaSuspect() bool {
 	if f := r.failed.Load(); f != nil && r.yield.kafkaFailed.Load() && time.Since(f.At) < yieldAfter {
 		return true
 	}
-	return r.sink.Reachable() != nil || r.sink.Oldest() >= probeTimeout
+	return r.sink.Reachable() != nil || r.sink.Oldest() >= probeTimeout || r.sink.CreateUnanswered()
 }
 
 func (r *Relay) probeKafka(ctx context.Context) error {

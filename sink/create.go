@@ -59,6 +59,7 @@ func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
 			return ctx.Err()
 		}
 
+		ts.unansweredAt.Store(new(time.Now()))
 		for _, t := range missing {
 			ts.retryCreate(t, err, took)
 		}
@@ -120,4 +121,13 @@ func (ts *topics) retryCreate(t *topic, err error, took time.Duration) {
 	ts.p.failures.record(Refusal{Reason: reason, Topic: t.name, Text: err.Error()})
 	ts.notReady(t, err)
 	t.due = t.due.Add(min(took, maxCreatePause))
+}
+
+// CreateUnanswered reports whether a request to create topics has recently got no response. Either Kafka's controllers are
+// unavailable, or this process cannot reach one broker, which CheckBrokers shows.
+func (p *Producer) CreateUnanswered() bool {
+	const recently = time.Minute // exceeds a pause, a lookup and the next attempt
+
+	at := p.topics.unansweredAt.Load()
+	return at != nil && time.Since(*at) < recently
 }

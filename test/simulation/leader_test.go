@@ -37,6 +37,38 @@ func TestLeaderWithoutKafkaYields(t *testing.T) {
 	}
 }
 
+// withoutTopics deletes the topics before their first event, so that the relay must create them.
+type withoutTopics struct{}
+
+func (withoutTopics) String() string { return "the topics do not exist yet" }
+
+func (withoutTopics) do(w *world) {
+	for _, topic := range w.topics {
+		if err := w.kafka.DeleteTopic(topic); err != nil {
+			w.violate(Progress, "delete topic %s: %v", topic, err)
+		}
+	}
+}
+
+// While its events wait for a new topic, the leader has no record in flight that would reveal the broken route.
+func TestLeaderWithoutTheControllerYields(t *testing.T) {
+	const controller = 2 // kfake's last broker
+
+	for _, setup := range paired(leaderSetups()) {
+		t.Run(short(setup), func(t *testing.T) {
+			t.Parallel()
+			setup.Brokers = 3
+			setup.Partitions = 1
+			mustPass(t, Plan{Setup: setup, Steps: []Step{
+				{At: 5 * time.Second, Do: withoutTopics{}},
+				{At: 10 * time.Second, Do: IsolateLeader{Broker: controller, For: 100 * time.Second}},
+				{At: 12 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+				{At: 100 * time.Second, Do: flowing{}},
+			}})
+		})
+	}
+}
+
 func TestKafkaOutageCausesNoYield(t *testing.T) {
 	for _, setup := range paired(leaderSetups()) {
 		t.Run(short(setup), func(t *testing.T) {

@@ -350,5 +350,5 @@ func (w *worker) err() error {
 
 // suspect reports whether there is a reason to probe the servers.
 func (w *worker) suspect() bool {
-	return w.err() != nil || w.kafka.Reachable() != nil || w.kafka.Oldest() >= probeTimeout
+	return w.err() != nil || w.kafka.Reachable() != nil || w.kafka.Oldest() >= probeTimeout || w.kafka.CreateUnanswered()
 }
