@@ -115,9 +115,6 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.ReleaseHost) (
 	return delivery.ReleaseAdvanced, nil
 }
 
-// MoveToForeground declines, because only a large discard runs in the background.
-func (d *discard) MoveToForeground() bool { return false }
-
 func (d *discard) Close() {
 	if d.rows > 0 {
 		d.source.Shared.Log.Warn("discarded dead letters on request: they will not be published", "rows", d.rows)

@@ -231,9 +231,6 @@ func (s *session) wait(ready func() bool, wake <-chan struct{}) error {
 	if err := s.waitConnected(ready, wake); err != nil {
 		return err
 	}
-	if wake != nil { // the producer does not accept the row
-		s.restartIfReleaseStalls()
-	}
 
 	if s.signals.interrupted.Load() {
 		if err := s.handleInterrupt(); err != nil {

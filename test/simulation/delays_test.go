@@ -103,36 +103,39 @@ func TestRejectionCostsNoPollingInterval(t *testing.T) {
 	mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row", "POLLING_INTERVAL": "10s"}, Steps: sorted(steps)})
 }
 
-func TestLargeRetryDoesNotWaitForAnotherTopic(t *testing.T) {
+// publishedExcept asserts that Kafka has the events of all topics but these.
+type publishedExcept struct{ Topics []string }
+
+func (a publishedExcept) String() string {
+	return fmt.Sprintf("all events are published, except those of %v", a.Topics)
+}
+
+func (a publishedExcept) do(w *world) {
+	for _, e := range w.eventsOf(w.pg.Txns()) {
+		if topic, _ := routed(e.row); !slices.Contains(a.Topics, topic) && !w.ledger.acked(e.row.EventID) {
+			w.violate(Progress, "event %s of topic %s is not published", e.row.EventID, topic)
+			return
+		}
+	}
+}
+
+// What keeps an event of the stream waiting, such as an outage of the schema registry, can affect the retry too.
+func TestStalledRetryDoesNotStopOtherTopics(t *testing.T) {
 	const s = time.Second
-	for name, c := range map[string]struct{ exists, exact bool }{
-		"missing":              {},
-		"denied":               {exists: true},
-		"missing exactly-once": {exact: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			setup := unattended(relay.WAL)
-			setup.Exact = c.exact
-			setup.BatchBytes = 4 << 10
-			retried := Write{Seed: 1, Rows: 20, Size: 2 << 10, Keys: 1, Only: 1}
-			later := Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}
+	setup := unattended(relay.WAL)
+	setup.BatchBytes = 4 << 10
 
-			steps := []Step{
-				{At: s, Do: CloseTopic{Topic: owned[0], Exists: c.exists, For: 30 * s}},
-				{At: s, Do: Pause{Topic: busyTopic, For: 9 * s}},
-				{At: 4 * s, Do: retried},
-				{At: 6 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
-				{At: 13 * s, Do: later},
-				{At: 22 * s, Do: lastRowArrived{Of: retried}},
-			}
-			if !c.exact { // with exactly-once, the missing topic itself stops the stream
-				steps = append(steps, Step{At: 22 * s, Do: lastRowArrived{Of: later}})
-			}
+	steps := []Step{
+		{At: s, Do: CloseTopic{Topic: owned[0], For: 30 * s}},
+		{At: s, Do: CloseTopic{Topic: busyTopic, For: 30 * s}},
+		{At: s, Do: Pause{Topic: busyTopic, For: 9 * s}},
+		{At: 4 * s, Do: Write{Seed: 1, Rows: 20, Size: 2 << 10, Keys: 1, Only: 1}},
+		{At: 6 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+		{At: 22 * s, Do: Write{Seed: 3, Rows: 20, Keys: 3}},
+		{At: 26 * s, Do: publishedExcept{Topics: []string{owned[0], busyTopic}}},
+	}
 
-			if r := mustPass(t, Plan{Setup: setup, Steps: steps}); !strings.Contains(r.Log, "in the background") {
-				t.Errorf("the retry has not started in the background:\n%s", r.Log)
-			}
-		})
+	if r := mustPass(t, Plan{Setup: setup, Steps: steps}); !strings.Contains(r.Log, "in the background") {
+		t.Errorf("the retry has not started in the background:\n%s", r.Log)
 	}
 }

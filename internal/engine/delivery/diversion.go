@@ -73,9 +73,6 @@ type Release interface {
 	// Step publishes one batch and records it as published. The session must have no record in
 	// flight, and must produce nothing more after an error.
 	Step(stopCtx, abortCtx context.Context, host ReleaseHost) (ReleaseStatus, error)
-	// MoveToForeground leaves the work to the start of the next session, before any new row, and reports
-	// whether it is small enough for that. If so, the session must restart.
-	MoveToForeground() bool
 	// Close closes the connection, if Step has opened one.
 	Close()
 }
