@@ -89,6 +89,26 @@ func TestPauseInterruptsBisection(t *testing.T) {
 	}
 }
 
+func TestInterruptedBisectionDoesNotStartOver(t *testing.T) {
+	const s, rejected = time.Second, 60
+	setup := unattended(relay.Polling)
+	setup.BatchRows = 2000
+
+	steps := []Step{
+		{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: 5 * s, Do: rejectTopic{For: 50 * s}},
+		{At: 5 * s, Do: SlowKafka{Delay: 70 * time.Millisecond, For: 50 * s}},
+	}
+	for key := 1; key <= rejected; key++ {
+		steps = append(steps, Step{At: 6 * s, Do: Write{Seed: uint64(100 + key), Rows: 1, Keys: 1, Only: key}})
+	}
+
+	r := mustPass(t, Plan{Setup: setup, Steps: steps})
+	if want := rejected * 14 / 10; r.Hits < rejected || r.Hits > want {
+		t.Errorf("Kafka has rejected %d requests, want %d to %d", r.Hits, rejected, want)
+	}
+}
+
 func TestRejectionCostsNoPollingInterval(t *testing.T) {
 	const s = time.Second
 	setup := unattended(relay.Polling)

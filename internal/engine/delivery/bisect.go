@@ -13,7 +13,11 @@ const groupGrowth = 16
 // send produces a group and waits for its results. reject receives a row that Kafka rejected when it
 // was sent alone, and must make it done or return an error. Bisect overwrites rows.
 func Bisect[T any](rows []T, send func([]T) (rejection, err error), reject func(T, error) error, done func(T) bool) error {
-	suspects := len(rows) // the first suspects rows include a rejected batch
+	return bisect(rows, len(rows), send, reject, done)
+}
+
+// bisect is Bisect if the first suspects rows include a rejected batch. With 0, it starts as after an invalid row.
+func bisect[T any](rows []T, suspects int, send func([]T) (rejection, err error), reject func(T, error) error, done func(T) bool) error {
 	size := 1
 	for len(rows) > 0 {
 		if suspects > 0 {

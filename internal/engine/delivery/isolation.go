@@ -16,6 +16,7 @@ type Isolation struct {
 	groupSize  int     // how many of these rows are resent together
 	firstBatch int     // groupSize after the first rejection; after the second it is 1
 	failed     *Window // the last window that failed
+	cut        bool    // the last bisection ended at bisectionLimit
 }
 
 // NewIsolation returns an empty set.
