@@ -1,7 +1,9 @@
 package inbox
 
 import (
+	"bytes"
 	"fmt"
+	"maps"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -65,4 +67,11 @@ func (e *Event) location() string {
 		return e.Topic
 	}
 	return fmt.Sprintf("%s/%d/%d", e.Topic, e.Partition, e.Offset)
+}
+
+func (e Event) clone() Event {
+	e.Key = bytes.Clone(e.Key)
+	e.Payload = bytes.Clone(e.Payload)
+	e.Headers = maps.Clone(e.Headers)
+	return e
 }

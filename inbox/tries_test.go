@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"reflect"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -70,6 +71,27 @@ func TestTriesOfAStoredEvent(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestHandlerCannotChangeTheEventOfLaterTries(t *testing.T) {
+	newEvent := func() Event {
+		return Event{ID: "1", Key: []byte("a"), Payload: []byte("encrypted"), Headers: map[string]string{"tenant": "acme"}}
+	}
+
+	s, _ := sessionWithoutDatabase(t, func(_ context.Context, _ struct{}, e Event) error {
+		if !reflect.DeepEqual(e, newEvent()) {
+			t.Errorf("the handler got %+v", e)
+		}
+
+		clear(e.Key)
+		clear(e.Payload)
+		clear(e.Headers)
+		return errors.New("busy")
+	})
+
+	if _, err := s.retry(t.Context(), deadLetter{id: "1", event: newEvent()}); err != nil {
+		t.Fatal(err)
 	}
 }
 
