@@ -18,6 +18,7 @@ const storedDefects = "letter_defects"
 // The names of defects. That of a missing value is its field.
 const (
 	invalidMessage = "incomplete"
+	unknownKey     = "unknown_key"
 	unfindable     = "unfindable_" // followed by the field of a keyColumn
 )
 
@@ -31,8 +32,11 @@ func (s *Schema) defectsSQL(alias string) string {
 	if s.hasRest {
 		add(invalidMessage, s.incompleteSQL(alias))
 		for _, e := range s.essentials {
-			if e.holdsKey || !s.routesOnly {
+			if !s.routesOnly {
 				add(e.field, s.missingSQL(alias, e))
+			}
+			if e.holdsKey {
+				add(unknownKey, s.missingSQL(alias, e)+" and not "+s.keyKnownSQL(alias, e))
 			}
 		}
 	}
@@ -87,10 +91,8 @@ func (s *Schema) CheckComplete(ev *outbox.Event) error {
 }
 
 func (s *Schema) markUnreadKey(ev *outbox.Event, defects []byte) {
-	for _, e := range s.essentials {
-		if e.holdsKey && hasDefect(defects, e.field) {
-			ev.KeyUnread = true
-		}
+	if hasDefect(defects, unknownKey) {
+		ev.KeyUnread = true
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 )
 
 // A NULL payload is a tombstone, and a NULL aggregate id blocks no key. If a dead letter predates the column of
@@ -90,9 +91,36 @@ func (s *Schema) storedNullSQL(alias string, e essential) string {
 	return fmt.Sprintf("json_typeof(%s) = 'null' or (%s and %s)", storedFieldSQL(rest, field), isMessage, byName)
 }
 
-// keylessSQL returns the condition that an event needs no aggregate id, was not keyed by one, and has no value that may
-// have been one. If routing clears letter_key because the value is missing, it sets "key_unknown".
+// keylessSQL returns the condition that an event had no aggregate id, and needs none.
 func (s *Schema) keylessSQL(alias string, e essential) string {
+	condition := s.hadNoneSQL(alias, e)
+	if s.DecoderOptions.Definitions == nil { // the decoder requires an aggregate id or a topic
+		condition += " and " + s.displaySQL(alias, s.names.Topic) + " is not null"
+	}
+	return "(" + condition + ")"
+}
+
+// keyKnownSQL returns the condition that an event which lacks the value has a partition key, or never had a key. A column's
+// default counts as a key, because the older outbox rows have it.
+func (s *Schema) keyKnownSQL(alias string, e essential) string {
+	if e.field != aggregateIDField {
+		return "false"
+	}
+	return fmt.Sprintf("(%s is not null or %s and %s is null)",
+		s.partitionKeySQL(alias), s.hadNoneSQL(alias, e), s.existingRowsSQL(attribute{Name: e.column}))
+}
+
+// partitionKeySQL returns the partition key, or NULL if the record format ignores it.
+func (s *Schema) partitionKeySQL(alias string) string {
+	if s.store.outbox.IgnoresPartitionKey {
+		return "null::text"
+	}
+	return s.displaySQL(alias, s.names.PartitionKey)
+}
+
+// hadNoneSQL returns the condition that an event was not keyed by an aggregate id, and has no value that may have been
+// one. If routing clears letter_key because the value is missing, it sets "key_unknown".
+func (s *Schema) hadNoneSQL(alias string, e essential) string {
 	columns := s.keyTraces(e)
 	if len(columns) == 0 {
 		return "false"
@@ -104,16 +132,12 @@ func (s *Schema) keylessSQL(alias string, e essential) string {
 	for _, name := range columns {
 		value := alias + "." + postgres.Ident(name)
 		if name == "letter_key" { // a partition key takes precedence, so it shows no former aggregate id
-			value = fmt.Sprintf("case when %s is null then %s end", s.displaySQL(alias, s.names.PartitionKey), value)
+			value = fmt.Sprintf("case when %s is null then %s end", s.partitionKeySQL(alias), value)
 		}
 		values = append(values, value)
 	}
 
-	condition := "num_nonnulls(" + strings.Join(values, ", ") + ") = 0"
-	if s.DecoderOptions.Definitions == nil { // the decoder requires an aggregate id or a topic
-		condition += " and " + s.displaySQL(alias, s.names.Topic) + " is not null"
-	}
-	return "(" + condition + ")"
+	return "num_nonnulls(" + strings.Join(values, ", ") + ") = 0"
 }
 
 // keyTraces returns the dead-letter columns that can show a former key, if e is an aggregate id without such a column.
@@ -157,11 +181,17 @@ func (s *Schema) droppedColumns() []string {
 func (s *Schema) unmappedColumns() (names []string) {
 	for _, a := range s.outbox {
 		l, paired := s.pairs[a.Name]
-		if paired && !s.isRead(a.Name) && !isTimestamp(l.OID) && l.OID != pgtype.BoolOID {
+		if paired && !s.isRead(a.Name) && !s.tracksDelivery(a.Name) && !isTimestamp(l.OID) && l.OID != pgtype.BoolOID {
 			names = append(names, l.Name)
 		}
 	}
 	return names
+}
+
+// tracksDelivery reports whether an outbox column holds the state of a row, rather than a part of its event.
+func (s *Schema) tracksDelivery(column string) bool {
+	isStatus := slices.ContainsFunc(s.info.Model.DecoderOptions.Open, func(c decoder.Condition) bool { return c.Column == column })
+	return isStatus || slices.Contains([]string{s.names.Attempts, s.names.Error, table.OrderColumn}, column)
 }
 
 // isAddedToBoth reports whether an outbox column has a dead-letter column that older dead letters may predate.

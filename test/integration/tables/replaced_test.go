@@ -226,6 +226,31 @@ func TestAddedAggregateIDHoldsNoEventWithAPartitionKey(t *testing.T) {
 	o.expectAll("a=1")
 }
 
+func TestAddedAggregateIDBlocksNoOtherKey(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ columns, want string }{
+		"no key":        {"attempts int DEFAULT 0", "b=2 a=1"},
+		"partition key": {"partition_key text DEFAULT 'p', trace text DEFAULT 't'", "b=2 p=1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOutbox(t, "wal", serialID+", "+c.columns, "OUTBOX_COLUMN_AGGREGATE_ID=-")
+			o.pauseAndWrite(insertValues("payload", "'1'"))
+
+			o.exec("ALTER TABLE outbox ADD order_id text, ADD IF NOT EXISTS partition_key text", insertValues("order_id, partition_key, payload", "'b', 'b', '2'"))
+			o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
+			o.Binary(t).Ready(t)
+			o.awaitReasons("paused paused")
+			o.resume()
+			o.awaitReasons("poison")
+
+			o.paste(strings.ReplaceAll(o.run("dead-letter", "show", "1"), "<the correct value>", "a"), "if it is another value")
+			o.run("dead-letter", "retry")
+			o.expectAll(c.want)
+		})
+	}
+}
+
 func TestDeletedRowKeepsItsRecord(t *testing.T) {
 	t.Parallel()
 	o := newOutbox(t, "wal", withTime)
