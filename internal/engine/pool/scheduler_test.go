@@ -33,7 +33,7 @@ type restart struct {
 // the worker for the given time. With backlog, a table polls until all have started, and otherwise once.
 func restartWorker(t *testing.T, start, poll time.Duration, backlog bool) (r restart) {
 	synctest.Test(t, func(t *testing.T) {
-		p := newIdlePool(t)
+		p := newIdlePool(t, memnet.New())
 		ctx, stop := context.WithCancel(t.Context())
 		var mu sync.Mutex
 		began := time.Now()
@@ -91,7 +91,7 @@ func restartWorker(t *testing.T, start, poll time.Duration, backlog bool) (r res
 }
 
 // newIdlePool returns a pool with one worker, which is not running yet.
-func newIdlePool(t *testing.T) *Pool {
+func newIdlePool(t *testing.T, network *memnet.Network) *Pool {
 	const address = "10.0.0.1:5432"
 	must := func(err error) {
 		if err != nil {
@@ -99,7 +99,6 @@ func newIdlePool(t *testing.T) *Pool {
 		}
 	}
 
-	network := memnet.New()
 	server := pgfake.New(pgfake.Config{})
 	listener, err := network.Listen("tcp", address)
 	must(err)
