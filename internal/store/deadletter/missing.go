@@ -121,22 +121,23 @@ func (s *Schema) partitionKeySQL(alias string) string {
 // hadNoneSQL returns the condition that an event was not keyed by an aggregate id, and has no value that may have been
 // one. If routing clears letter_key because the value is missing, it sets "key_unknown".
 func (s *Schema) hadNoneSQL(alias string, e essential) string {
-	columns := s.keyTraces(e)
-	if len(columns) == 0 {
+	if len(s.keyTraces(e)) == 0 {
 		return "false"
 	}
 
 	rest := alias + ".letter_rest"
-	values := []string{rest + " -> 'key_unknown'", rest + " -> 'message'", rest + " -> 'record'",
-		"(select min(value) from json_each_text(" + rest + " -> 'columns'))"}
-	for _, name := range columns {
-		value := alias + "." + postgres.Ident(name)
-		if name == "letter_key" { // a partition key takes precedence, so it shows no former aggregate id
-			value = fmt.Sprintf("case when %s is null then %s end", s.partitionKeySQL(alias), value)
-		}
-		values = append(values, value)
-	}
+	noSign := allNullSQL(alias, s.droppedColumns(), rest+" -> 'key_unknown'", rest+" -> 'message'", rest+" -> 'record'")
 
+	// letter_key shows a former aggregate id, unless a partition key has taken precedence.
+	noCandidate := allNullSQL(alias, s.unmappedColumns(), "(select min(value) from json_each_text("+rest+" -> 'columns'))")
+	return fmt.Sprintf("%s and case when %s is null then %s.letter_key is null else %s end", noSign, s.partitionKeySQL(alias), alias, noCandidate)
+}
+
+// allNullSQL returns the condition that the columns of a dead letter and the further values are all NULL.
+func allNullSQL(alias string, columns []string, values ...string) string {
+	for _, name := range columns {
+		values = append(values, alias+"."+postgres.Ident(name))
+	}
 	return "num_nonnulls(" + strings.Join(values, ", ") + ") = 0"
 }
 

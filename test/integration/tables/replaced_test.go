@@ -212,9 +212,11 @@ func TestAddedKeyHoldsOnlyEventsThatHadOne(t *testing.T) {
 	o.expectAll("=1 7=2")
 }
 
+// Neither the status nor the number of attempts can have been an aggregate id.
 func TestAddedAggregateIDHoldsNoEventWithAPartitionKey(t *testing.T) {
 	t.Parallel()
-	o := newOutbox(t, "wal", serialID, "RELAY_AFTER_PUBLISH=delete")
+	o := newOutbox(t, "wal", serialID+", status text DEFAULT 'NEW', attempts int DEFAULT 0",
+		"RELAY_AFTER_PUBLISH=delete", "OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT")
 	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "-")
 	o.Setenv("OUTBOX_COLUMN_PARTITION_KEY", "aggregate_id")
 	o.pauseAndWrite(insertValues("topic, aggregate_id, payload", "'"+o.topic()+"', 'a', '1'"))
@@ -226,10 +228,28 @@ func TestAddedAggregateIDHoldsNoEventWithAPartitionKey(t *testing.T) {
 	o.expectAll("a=1")
 }
 
+// Debezium's format ignores the partition key, so it cannot stand in for the aggregate id.
+func TestReplacedKeyWithAnIgnoredPartitionKey(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID, "RELAY_AFTER_PUBLISH=delete", "ROUTER_FORMAT=debezium", "OUTBOX_COLUMN_PARTITION_KEY=aggregate_id")
+	o.Setenv("ROUTER_TOPIC", o.topic())
+	o.pauseAndWrite(insert("a", 1))
+
+	o.exec("ALTER TABLE outbox ADD order_id text")
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
+	o.Binary(t).Ready(t)
+	o.resume()
+	o.awaitReasons("poison")
+
+	o.paste(strings.ReplaceAll(o.run("dead-letter", "show", "1"), "<the correct value>", "a"), "if it is another value")
+	o.run("dead-letter", "retry")
+	o.expectAll("a=1")
+}
+
 func TestAddedAggregateIDBlocksNoOtherKey(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ columns, want string }{
-		"no key":        {"attempts int DEFAULT 0", "b=2 a=1"},
+		"no key":        {"trace text DEFAULT 't'", "b=2 a=1"},
 		"partition key": {"partition_key text DEFAULT 'p', trace text DEFAULT 't'", "b=2 p=1"},
 	} {
 		t.Run(name, func(t *testing.T) {
