@@ -32,6 +32,9 @@ type DeadLetter struct {
 	// KeyUnknown is set if the row has a record key that could not be read. It may be any key.
 	KeyUnknown bool
 
+	// KeepRecord is set if the streamed row has a value that the outbox row lacks, so that both must be stored.
+	KeepRecord bool
+
 	key    *string // the record key; nil if there is none or it is unknown
 	record []byte  // the streamed row as JSON; nil if the row was polled
 	gone   bool    // the row was deleted from the outbox, so record is the only copy
@@ -231,6 +234,9 @@ func (buf *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter
 	buf.waiting.Store(int64(len(buf.mu.queue)))
 	buf.bytes.Add(letter.size() - before.size())
 }
+
+// usesRecord reports whether the statement receives the streamed row, and so needs no outbox row.
+func (d *DeadLetter) usesRecord() bool { return d.gone || d.KeepRecord && d.record != nil }
 
 func (d *DeadLetter) size() int64 {
 	if d.key == nil {

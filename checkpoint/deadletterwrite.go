@@ -117,7 +117,7 @@ func (s *Settler) letterArguments(ctx context.Context, b *letterBatch) ([]any, e
 		if letter.Position != (outbox.Position{}) {
 			position = letter.Position.String()
 		}
-		if letter.gone { // otherwise the statement copies the outbox row
+		if letter.usesRecord() {
 			record = string(letter.record)
 		}
 
@@ -172,7 +172,7 @@ func (s *Settler) insertLetters(ctx context.Context, b *letterBatch, args []any)
 
 // setMissing sets the outcome of a row that the statement has not found in its snapshot.
 func (b *letterBatch) setMissing(k int, snapshotText string) error {
-	if !b.letters[k].gone {
+	if !b.letters[k].usesRecord() {
 		b.written = min(b.written, k)
 	}
 
@@ -291,6 +291,6 @@ func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[Row]st
 // replaces reports whether the stored dead letter of a deleted row is that of an earlier version of its event.
 func (s *Settler) replaces(row Row, stored storedLetter) bool {
 	letter := s.deadLetters.Get(row)
-	hasUnusedCopy := letter.record != nil && !letter.gone
+	hasUnusedCopy := letter.record != nil && !letter.usesRecord()
 	return hasUnusedCopy && !s.deadLetters.columns.Displace && writesql.Replaces(letter.Position.String(), stored.replaceable)
 }

@@ -172,6 +172,9 @@ func (s *session) identify(r *streamedRow) (f facts, err error) {
 	if r.fault != nil && s.decoder.Outdated() && !r.id.IsComplete() { // it cannot wait as a dead letter, so publish halts at it
 		return f, err
 	}
+	if r.fault != nil && errors.Is(r.fault, delivery.ErrPayloadUnknown) { // as a blocked row, it would be stored as a tombstone
+		return f, err
+	}
 
 	f.blocked = s.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return f, err

@@ -142,7 +142,7 @@ func (su *startup) identifyServer(ctx context.Context) error {
 // newSession returns a session with its tracker, window and decoder, ready for START_REPLICATION.
 func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 	s := &session{scope: su.scope, resume: su.resume, decoder: su.newDecoder()}
-	s.lookup = lookup{outbox: su.outbox, info: &su.info, shared: su.shared, connect: su.connectSameServer, resume: s.resumeReading}
+	s.lookup = lookup{outbox: su.outbox, info: &su.info, shared: su.shared, connect: su.connectSameServer, resume: s.resumeReading, record: s.decoder.TextRecord}
 	s.overlap, err = su.handover.Complete(ctx, &s.lookup)
 	if err != nil {
 		return nil, err

@@ -108,6 +108,7 @@ func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 
 	letter := CauseOf(err)
 	letter.KeyUnknown = ev.KeyUnread
+	letter.KeepRecord = errors.Is(err, ErrPayloadUnknown)
 	d.add(ev, row, at, letter)
 
 	if letter.Reason != checkpoint.Poison {

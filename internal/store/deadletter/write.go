@@ -23,7 +23,8 @@ import (
 //   - "fields" gives the field of each column in "event", in case the mapping changes.
 //
 // If a deleted row predates a column, "record" holds its whole record. If that lacks the payload or
-// the aggregate id, it is in "message" instead, and "missing" shows which: see keepRecordSQL.
+// the aggregate id, it is in "message" instead, and "missing" shows which: see keepRecordSQL. The same
+// applies to an existing row whose payload a migration has not copied.
 //
 // A logical message has another layout: see messageRest.
 

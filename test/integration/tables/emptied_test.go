@@ -1,0 +1,74 @@
+package tables
+
+import (
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+// backlogBeforeBody leaves rows in the slot, and then runs a migration after which the column body holds the payload.
+func (o outbox) backlogBeforeBody(rows, migration string) {
+	o.t.Helper()
+	o.Binary(o.t).Ready(o.t).Stop(o.t)
+	o.exec(rows, migration)
+	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
+}
+
+// The migration does not copy the payloads. Only the event of b was inserted as a tombstone.
+func TestEmptyPayloadColumnIsNoTombstone(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		migration string
+		settings  []string
+	}{
+		"dropped": {
+			migration: "ALTER TABLE outbox ADD body jsonb, DROP payload",
+			settings:  []string{"RELAY_AFTER_PUBLISH=delete", "RELAY_DELIVERY=exactly-once"},
+		},
+		"kept": {
+			migration: "ALTER TABLE outbox ADD body bytea",
+			settings:  []string{"RELAY_AFTER_PUBLISH=keep", "RELAY_KEEP_DEAD_LETTERS=true"},
+		},
+		"added to both tables": {
+			migration: "ALTER TABLE outbox ADD body jsonb, DROP payload; ALTER TABLE outbox_dead_letter ADD body jsonb",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOutbox(t, "wal", serialID, c.settings...)
+			o.backlogBeforeBody(insert("a", 1)+insert("a", 2)+insertValues("aggregate_id", "'b'"), c.migration)
+			o.exec(insertValues("aggregate_id, body", "'a', '3'"))
+
+			o.Binary(t).Ready(t)
+			o.awaitReasons("poison poison behind")
+			fixture.Contains(t, o.Walrelay(t, 1, "dead-letter", "retry"), `predates column "body"`)
+
+			o.repair("1", `if it is the stored value "payload"`)
+			o.repair("2", `if it is the stored value "payload"`)
+			o.run("dead-letter", "retry")
+			o.expectRecords("b=tombstone a=1 a=2 a=3")
+		})
+	}
+}
+
+// The new column takes the position and type of the former one, as after a rename.
+func TestEmptyPayloadColumnInTheSamePosition(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID)
+	o.exec("ALTER TABLE outbox DROP payload, ADD payload jsonb")
+	o.backlogBeforeBody(insert("a", 1), "ALTER TABLE outbox DROP payload, ADD body jsonb")
+
+	o.Binary(t).Ready(t)
+	o.expectAll("a=1")
+}
+
+func TestHaltAtEmptyPayloadColumn(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID, "RELAY_ON_POISON=halt")
+	o.backlogBeforeBody(insert("a", 1), "ALTER TABLE outbox ADD body jsonb")
+	fixture.Contains(t, o.Walrelay(t, 1, "run"), "predates this column")
+
+	o.exec("UPDATE outbox SET body = payload")
+	o.Binary(t).Ready(t)
+	o.expectAll("a=1")
+}
