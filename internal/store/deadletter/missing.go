@@ -93,21 +93,24 @@ func (s *Schema) storedNullSQL(alias string, e essential) string {
 
 // keylessSQL returns the condition that an event had no aggregate id, and needs none.
 func (s *Schema) keylessSQL(alias string, e essential) string {
-	condition := s.hadNoneSQL(alias, e)
+	condition := s.hadNoneSQL(alias, e) + " and " + s.noDefaultSQL(e)
 	if s.DecoderOptions.Definitions == nil { // the decoder requires an aggregate id or a topic
 		condition += " and " + s.displaySQL(alias, s.names.Topic) + " is not null"
 	}
 	return "(" + condition + ")"
 }
 
-// keyKnownSQL returns the condition that an event which lacks the value has a partition key, or never had a key. A column's
-// default counts as a key, because the older outbox rows have it.
+// keyKnownSQL returns the condition that an event which lacks the value has a partition key, or never had a key.
 func (s *Schema) keyKnownSQL(alias string, e essential) string {
 	if e.field != aggregateIDField {
 		return "false"
 	}
-	return fmt.Sprintf("(%s is not null or %s and %s is null)",
-		s.partitionKeySQL(alias), s.hadNoneSQL(alias, e), s.existingRowsSQL(attribute{Name: e.column}))
+	return fmt.Sprintf("(%s is not null or %s and %s)", s.partitionKeySQL(alias), s.hadNoneSQL(alias, e), s.noDefaultSQL(e))
+}
+
+// noDefaultSQL returns the condition that the column was added without a default. Otherwise the older outbox rows have that value.
+func (s *Schema) noDefaultSQL(e essential) string {
+	return s.existingRowsSQL(attribute{Name: e.column}) + " is null"
 }
 
 // partitionKeySQL returns the partition key, or NULL if the record format ignores it.

@@ -246,6 +246,23 @@ func TestReplacedKeyWithAnIgnoredPartitionKey(t *testing.T) {
 	o.expectAll("a=1")
 }
 
+// The event's outbox row has the default as its key, and so do newer events.
+func TestAddedAggregateIDWithADefault(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID, "OUTBOX_COLUMN_AGGREGATE_ID=-")
+	o.pauseAndWrite(insertValues("topic, payload", "'"+o.topic()+"', '1'"))
+
+	o.exec("ALTER TABLE outbox ADD order_id text DEFAULT 'main'")
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
+	o.Binary(t).Ready(t)
+	o.resume()
+	o.awaitReasons("poison")
+
+	o.paste(strings.ReplaceAll(o.run("dead-letter", "show", "1"), "<the correct value>", "main"), "if it is another value")
+	o.run("dead-letter", "retry")
+	o.expectAll("main=1")
+}
+
 func TestAddedAggregateIDBlocksNoOtherKey(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ columns, want string }{
