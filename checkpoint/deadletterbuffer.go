@@ -236,7 +236,7 @@ func (buf *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter
 }
 
 // usesRecord reports whether the statement receives the streamed row, and so needs no outbox row.
-func (d *DeadLetter) usesRecord() bool { return d.gone || d.KeepRecord && d.record != nil }
+func (d *DeadLetter) usesRecord() bool { return d.record != nil && (d.gone || d.KeepRecord) }
 
 func (d *DeadLetter) size() int64 {
 	if d.key == nil {

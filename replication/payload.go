@@ -11,50 +11,55 @@ import (
 	"walrelay/outbox"
 )
 
-var payloadTypes = []uint32{pgtype.JSONOID, pgtype.JSONBOID, pgtype.ByteaOID, pgtype.TextOID, pgtype.VarcharOID}
+var payloadTypes = []uint32{pgtype.JSONOID, pgtype.JSONBOID, pgtype.ByteaOID, pgtype.TextOID, pgtype.VarcharOID, pgtype.BPCharOID}
 
 // checkTombstone keeps a migration that has left the payload column empty from turning an event into a tombstone.
-// stored is the table's version of the streamed event, and values are its columns. It gets the streamed payload if there is
-// one. Otherwise it is unpublishable if its payload may have been in another column.
-func (l *lookup) checkTombstone(streamed, stored *outbox.Event, values [][]byte) *decoder.RowError {
+// stored is the table's version of the streamed event, and values are its columns. It is unpublishable if its payload
+// was in another column.
+func (l *lookup) checkTombstone(stored *outbox.Event, values [][]byte) *decoder.RowError {
 	at, _ := decoder.Locate(l.rows.Columns(), l.outbox.Columns.Payload)
 	if at < 0 || values[at] != nil {
 		return nil
 	}
 
-	if streamed.Payload != nil {
-		stored.Payload = streamed.Payload
-		stored.PayloadType = streamed.PayloadType
-		stored.Size += len(streamed.Payload)
+	column := l.rows.Columns()[at].Name
+	if !l.hadFormerPayload(column) {
 		return nil
 	}
 
-	column := l.rows.Columns()[at].Name
-	if l.wasTombstone(column) {
-		return nil
+	for _, setting := range []string{l.outbox.Columns.AggregateID, l.outbox.Columns.PartitionKey} {
+		if key, _ := decoder.Locate(l.rows.Columns(), setting); key == at {
+			stored.KeyUnread = true
+		}
 	}
 	return &decoder.RowError{RowID: stored.RowID, EventID: stored.ID, Column: column, Err: delivery.ErrPayloadUnknown}
 }
 
-// wasTombstone reports whether the streamed row is known to have no payload, in the given column or in a predecessor.
-func (l *lookup) wasTombstone(column string) bool {
+// hadFormerPayload reports whether the streamed row predates the payload column, and cannot have been a tombstone, because
+// every column that may have held its payload has a value.
+func (l *lookup) hadFormerPayload(column string) bool {
 	var record map[string]*string
 	if json.Unmarshal(l.record(), &record) != nil { // the row is oversized, or not UTF-8
 		return false
 	}
 	if _, found := record[column]; found {
-		return true
+		return false
 	}
 
+	candidates := 0
 	for name, value := range record {
-		if value != nil && l.mayHaveHeldPayload(name) {
+		if !l.mayHaveHeldPayload(name) {
+			continue
+		}
+		if value == nil {
 			return false
 		}
+		candidates++
 	}
-	return true
+	return candidates > 0
 }
 
-// mayHaveHeldPayload reports whether a column is gone, or has the type of a payload and no setting reads it.
+// mayHaveHeldPayload reports whether a column is gone, or has the type of a payload and is not used by the relay.
 func (l *lookup) mayHaveHeldPayload(name string) bool {
 	named := func(c decoder.Column) bool { return c.Name == name }
 	at := slices.IndexFunc(l.info.Columns, named)
@@ -62,7 +67,6 @@ func (l *lookup) mayHaveHeldPayload(name string) bool {
 		return true
 	}
 
-	isStatus := slices.ContainsFunc(l.info.Model.DecoderOptions.Open, func(c decoder.Condition) bool { return c.Column == name })
-	isRead := slices.ContainsFunc(l.rows.Columns(), named)
-	return !isStatus && !isRead && slices.Contains(payloadTypes, l.info.Columns[at].TypeOID)
+	used := name == l.outbox.Columns.Error || slices.ContainsFunc(l.rows.Columns(), named)
+	return !used && slices.Contains(payloadTypes, l.info.Columns[at].TypeOID)
 }

@@ -72,7 +72,7 @@ func Leaving(events bool, err error) error {
 func IsUnconfirmed(err error) bool { return errors.As(err, new(unconfirmedError)) }
 
 // ErrPayloadUnknown rejects a streamed row whose payload a migration has not copied to the present column.
-var ErrPayloadUnknown = errors.New("is NULL, but the row predates this column and may have had its payload in another")
+var ErrPayloadUnknown = errors.New("is NULL, but the row predates this column and had its payload in another")
 
 // PausedError rejects an event because its topic is paused.
 type PausedError struct {

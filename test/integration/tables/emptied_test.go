@@ -51,15 +51,36 @@ func TestEmptyPayloadColumnIsNoTombstone(t *testing.T) {
 	}
 }
 
-// The new column takes the position and type of the former one, as after a rename.
-func TestEmptyPayloadColumnInTheSamePosition(t *testing.T) {
+// The column trace has a value, and the type of a payload. If it is dropped, body takes its position.
+func TestTombstoneSurvivesCopiedPayloads(t *testing.T) {
 	t.Parallel()
-	o := newOutbox(t, "wal", serialID)
-	o.exec("ALTER TABLE outbox DROP payload, ADD payload jsonb")
-	o.backlogBeforeBody(insert("a", 1), "ALTER TABLE outbox DROP payload, ADD body jsonb")
+	for name, migration := range map[string]string{
+		"copied":           "ALTER TABLE outbox ADD body jsonb; UPDATE outbox SET body = payload",
+		"replaced":         replacePayload,
+		"renamed":          "ALTER TABLE outbox DROP trace; ALTER TABLE outbox RENAME payload TO body",
+		"another position": "ALTER TABLE outbox DROP trace, ADD body jsonb; UPDATE outbox SET body = payload",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOutbox(t, "wal", withTime, "RELAY_ON_POISON=halt")
+			o.exec("ALTER TABLE outbox ADD trace jsonb DEFAULT '0'")
+			o.backlogBeforeBody(insertValues("aggregate_id", "'a'")+insert("a", 2), migration)
 
+			o.Binary(t).Ready(t)
+			o.expectAll("a=tombstone a=2")
+		})
+	}
+}
+
+func TestKeyInAnEmptyPayloadColumnBlocksNewerEvents(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", "", "OUTBOX_COLUMN_PARTITION_KEY=payload.key")
+	o.backlogBeforeBody(insertValues("aggregate_id, payload", `'a', '{"key": "k"}'`), "ALTER TABLE outbox ADD body jsonb, DROP payload")
+	o.exec(insertValues("aggregate_id, body", `'b', '{"key": "k"}'`))
+
+	o.Setenv("OUTBOX_COLUMN_PARTITION_KEY", "body.key")
 	o.Binary(t).Ready(t)
-	o.expectAll("a=1")
+	o.awaitReasons("poison behind")
 }
 
 func TestHaltAtEmptyPayloadColumn(t *testing.T) {
