@@ -35,8 +35,8 @@ func (l *lookup) checkTombstone(stored *outbox.Event, values [][]byte) *decoder.
 	return &decoder.RowError{RowID: stored.RowID, EventID: stored.ID, Column: column, Err: delivery.ErrPayloadUnknown}
 }
 
-// hadFormerPayload reports whether the streamed row predates the payload column, and cannot have been a tombstone, because
-// every column that may have held its payload has a value.
+// hadFormerPayload reports whether the streamed row predates the payload column, and has a value in every column that may
+// have held its payload. A tombstone has a NULL in one of them, unless a setting has read that column by a JSON path.
 func (l *lookup) hadFormerPayload(column string) bool {
 	var record map[string]*string
 	if json.Unmarshal(l.record(), &record) != nil { // the row is oversized, or not UTF-8

@@ -93,3 +93,19 @@ func TestHaltAtEmptyPayloadColumn(t *testing.T) {
 	o.Binary(t).Ready(t)
 	o.expectAll("a=1")
 }
+
+// The former column has a value, so the relay cannot know that the event was a tombstone.
+func TestHaltAtTombstoneOfAJSONPath(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID, "OUTBOX_COLUMN_PAYLOAD=payload.value")
+	o.Setenv("RELAY_ON_POISON", "halt")
+	o.backlogBeforeBody(insertValues("aggregate_id, payload", "'a', '{}'"), "ALTER TABLE outbox ADD body jsonb")
+	fixture.Contains(t, o.Walrelay(t, 1, "run"), "or set RELAY_ON_POISON=dead-letter")
+
+	o.Setenv("RELAY_ON_POISON", "dead-letter")
+	o.Binary(t).Ready(t)
+	o.awaitReasons("poison")
+	o.repair("1", "if the event is a tombstone")
+	o.run("dead-letter", "retry")
+	o.expectAll("a=tombstone")
+}
