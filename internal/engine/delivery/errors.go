@@ -30,11 +30,14 @@ func (e *PoisonError) Error() string {
 	if e.Row.ID() == "" { // an oversized logical message
 		text = fmt.Sprintf("the event at position %s cannot be published: %v; fix the cause and restart walrelay", e.Position, e.Err)
 	}
+	if errors.Is(e.Err, ErrPayloadUnknown) {
+		text += "; copy the payload to that column"
+		if e.HaltReason == "" {
+			text += ", or " + unknownPayloadAdvice
+		}
+	}
 	if e.HaltReason != "" {
 		text += "; it could not be dead-lettered: " + e.HaltReason
-	}
-	if errors.Is(e.Err, ErrPayloadUnknown) {
-		text += "; " + unknownPayloadAdvice
 	}
 	if e.Remedy == "" {
 		return text
@@ -77,8 +80,8 @@ func IsUnconfirmed(err error) bool { return errors.As(err, new(unconfirmedError)
 // ErrPayloadUnknown rejects a streamed row whose payload a migration has not copied to the present column.
 var ErrPayloadUnknown = errors.New("is NULL, but the row predates this column and seems to have had its payload in another")
 
-// unknownPayloadAdvice leads out of a halt at ErrPayloadUnknown.
-const unknownPayloadAdvice = "copy the payload to that column, or set RELAY_ON_POISON=dead-letter (with RELAY_AFTER_PUBLISH=keep, " +
+// unknownPayloadAdvice leads out of a configured halt at ErrPayloadUnknown.
+const unknownPayloadAdvice = "set RELAY_ON_POISON=dead-letter (with RELAY_AFTER_PUBLISH=keep, " +
 	"also RELAY_KEEP_DEAD_LETTERS=true), so that dead-letter show can restore the payload or confirm a tombstone"
 
 // PausedError rejects an event because its topic is paused.
