@@ -161,8 +161,11 @@ func (s *Schema) unreadInRest(rest storedRest, e essential) (map[string]string, 
 		return nil, fmt.Errorf("read the deleted row in letter_rest: %w", err)
 	}
 
+	unmapped := s.unmappedColumns()
 	for name, value := range record {
-		if _, exists := s.outboxColumn(name); value == nil || exists {
+		_, exists := s.outboxColumn(name)
+		isCandidate := !exists || slices.Contains(unmapped, name)
+		if value == nil || !isCandidate {
 			continue
 		}
 

@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"strings"
 	"testing"
 
 	"walrelay/test/integration/fixture"
@@ -108,4 +109,21 @@ func TestHaltAtTombstoneOfAJSONPath(t *testing.T) {
 	o.repair("1", "if the event is a tombstone")
 	o.run("dead-letter", "retry")
 	o.expectAll("a=tombstone")
+}
+
+// The dead-letter table is created after the migration, so its columns do not show that body is new.
+func TestHaltWithoutDeadLetterTable(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID, "RELAY_AFTER_PUBLISH=keep", "RELAY_KEEP_DEAD_LETTERS=false")
+	o.exec("DROP TABLE outbox_dead_letter")
+	o.backlogBeforeBody(insert("a", 1), "ALTER TABLE outbox ADD body jsonb")
+	fixture.Contains(t, o.Walrelay(t, 1, "run"), "RELAY_KEEP_DEAD_LETTERS=true")
+	fixture.Contains(t, strings.Join(strings.Fields(o.Walrelay(t, 0, "doctor")), " "), "its log gives the cause")
+
+	o.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
+	o.Binary(t).Ready(t)
+	o.awaitReasons("poison")
+	o.repair("1", `if it is the stored value "payload"`)
+	o.run("dead-letter", "retry")
+	o.expectRecords("a=1")
 }
