@@ -59,6 +59,22 @@ type acker struct{ *Window }
 func (a acker) Acked(token uint64, err error)         { a.Complete(token, err) }
 func (acker) Save(token uint64, to *checkpoint.Saved) {}
 
+func TestAcknowledgementDoesNotAllocate(t *testing.T) {
+	w := &Window{Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 128, Settles: true})}
+	if err := w.Tracker.Open(0, 0); err != nil {
+		t.Fatal(err)
+	}
+
+	allocations := testing.AllocsPerRun(100, func() {
+		if err := w.Complete(w.Tracker.Add(checkpoint.Row{}, 1), nil); err != nil {
+			t.Fatal(err)
+		}
+	})
+	if allocations != 0 {
+		t.Errorf("%v allocations for each acknowledged row, want 0", allocations)
+	}
+}
+
 // Isolation narrows a rejected batch down to the poison row.
 func TestIsolationFindsRejectedRow(t *testing.T) {
 	for name, test := range map[string]struct {
