@@ -29,7 +29,7 @@ type schema struct {
 // lookup returns the schema for a topic and record name. It reuses cached if the id is unchanged.
 func (r *Registry) lookup(ctx context.Context, topic, record string, cached *schema) (*schema, error) {
 	subject := r.cfg.subject(topic, record)
-	if r.cfg.recordTemplate() != "" && !recordName.MatchString(record) {
+	if r.cfg.recordTemplate() != "" && !recordName().MatchString(record) {
 		return &schema{reason: fmt.Errorf("%w: %.100q is not a valid record name: correct the row or ROUTER_SCHEMA_RECORD", ErrNoSchema, record)}, nil
 	}
 

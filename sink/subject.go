@@ -6,12 +6,13 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 
 	"walrelay/router"
 )
 
 // recordName restricts text from rows before it becomes part of a subject and a URL path.
-var recordName = regexp.MustCompile(`^\w[\w.-]{0,254}$`)
+var recordName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^\w[\w.-]{0,254}$`) })
 
 func (s Schemas) subject(topic, record string) string {
 	return strings.NewReplacer("{topic}", topic, "{record}", record).Replace(cmp.Or(s.Subject, "{topic}-value"))
@@ -67,7 +68,7 @@ func (s Schemas) validateSubjects() (errs []error) {
 	}
 
 	example := router.Record{EventType: []byte("Created"), AggregateType: []byte("Order")}
-	if s.Record != "" && !recordName.Match(s.AppendRecordName(nil, &example)) {
+	if s.Record != "" && !recordName().Match(s.AppendRecordName(nil, &example)) {
 		errs = append(errs,
 			fmt.Errorf("ROUTER_SCHEMA_RECORD: %q is not a record name: use letters, digits, dots, hyphens, underscores, {event_type} and {aggregate_type}", s.Record))
 	}

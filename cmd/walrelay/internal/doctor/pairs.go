@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -99,8 +100,8 @@ type source struct {
 // maxFields limits the sources from one JSON column.
 const maxFields = 32
 
-// plainName matches the names that need no quoting in a setting.
-var plainName = regexp.MustCompile(`^[\pL_][\pL\pN_-]{0,62}$`)
+// plainName matches the names that need no quoting in a setting. Compiled, it takes over a megabyte.
+var plainName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[\pL_][\pL\pN_-]{0,62}$`) })
 
 // describeRow requires that row.Record is set.
 func (d *database) describeRow(row *advice.Row) sampledRow {
@@ -112,7 +113,7 @@ func (d *database) describeRow(row *advice.Row) sampledRow {
 	var fields []source
 	for i, c := range d.server.Columns {
 		text := row.Values[i]
-		if text == nil || !plainName.MatchString(c.Name) {
+		if text == nil || !plainName().MatchString(c.Name) {
 			continue
 		}
 		if c.TypeOID == pgtype.ByteaOID {
@@ -142,7 +143,7 @@ func jsonSources(column string, text []byte) (all []source) {
 
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		value, _, _ := textscan.Member(fields[name], nil, nil)
-		if value != nil && plainName.MatchString(name) && len(all) < maxFields {
+		if value != nil && plainName().MatchString(name) && len(all) < maxFields {
 			all = append(all, source{column + "." + name, digestOf(value), true})
 		}
 	}

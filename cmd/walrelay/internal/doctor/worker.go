@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"walrelay/internal/base/plain"
 	"walrelay/internal/format/identity"
@@ -177,12 +178,12 @@ func (c *checker) configuresHeader(name string) bool {
 }
 
 // headerText matches the names and constants that ROUTER_HEADERS can express.
-var headerText = regexp.MustCompile(`^[\w.$/+;:-]{1,200}$`)
+var headerText = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[\w.$/+;:-]{1,200}$`) })
 
 // headerTemplate returns the template for ROUTER_HEADERS that yields all these values of one header, or "".
 func headerTemplate(uses []headerUse) string {
 	first := uses[0]
-	if !headerText.MatchString(first.name) || identity.Reserved(first.name) {
+	if !headerText().MatchString(first.name) || identity.Reserved(first.name) {
 		return ""
 	}
 
@@ -192,7 +193,7 @@ func headerTemplate(uses []headerUse) string {
 		}
 	}
 
-	if headerText.MatchString(first.text) && !slices.ContainsFunc(uses, func(u headerUse) bool { return u.value != first.value }) {
+	if headerText().MatchString(first.text) && !slices.ContainsFunc(uses, func(u headerUse) bool { return u.value != first.value }) {
 		return first.text
 	}
 

@@ -5,12 +5,13 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"walrelay/outbox"
 )
 
 // literalTable matches a pattern that is meant as one table's name.
-var literalTable = regexp.MustCompile(`^\^?([\pL\d_-]+)(?:\\?\.|\[\.\])([\pL\d_-]+)\$?$`)
+var literalTable = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^\^?([\pL\d_-]+)(?:\\?\.|\[\.\])([\pL\d_-]+)\$?$`) })
 
 // capturedTables applies the connector's schema and table filters. If they yield no table, it
 // returns the zero Table, so that the remaining properties are still classified. A connector that
@@ -33,7 +34,7 @@ func (t *translation) capturedTables(ctx context.Context) (tables []outbox.Table
 	}
 
 	for _, pattern := range splitList(c.peek(include)) {
-		m := literalTable.FindStringSubmatch(pattern)
+		m := literalTable().FindStringSubmatch(pattern)
 		switch {
 		case m == nil && t.db == nil:
 			c.refuse(include, "has an entry that is not schema.table: set DATABASE_URL to resolve patterns")

@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // Role is the target of a column mapping: the suffix of an OUTBOX_COLUMN_* variable.
@@ -120,7 +121,7 @@ func (c Column) fitsTopic() bool {
 	for _, s := range c.Seen {
 		if !s.Null {
 			all += s.Rows
-			if validTopic.MatchString(s.Value) {
+			if validTopic().MatchString(s.Value) {
 				valid += s.Rows
 			}
 		}
@@ -128,7 +129,7 @@ func (c Column) fitsTopic() bool {
 	return c.is(text) && 2*valid >= all
 }
 
-var validTopic = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
+var validTopic = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`) })
 
 // commonPrefixes are prefixes that some schemas put on every column name.
 var commonPrefixes = []string{"outboxmessage", "outboxevent", "outbox", "domainevent", "integrationevent", "event", "message", "msg", "kafka", "evt"}
