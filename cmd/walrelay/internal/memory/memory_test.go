@@ -33,8 +33,8 @@ func TestBudget(t *testing.T) {
 		{name: "tiny container", topics: 500, container: 64 * mib, limit: 64 * mib, remedy: "give the container at least 144MiB"},
 		{name: "advised container", topics: 500, container: 144 * mib, limit: 96 * mib},
 		{name: "unlimited container", topics: 500, container: math.MaxInt64, limit: 96 * mib},
-		{name: "low GOMEMLIMIT", topics: 500, goLimit: 40 * mib, limit: 96 * mib, remedy: "set GOMEMLIMIT=67MiB"},
-		{name: "advised GOMEMLIMIT", topics: 500, explicit: 64 * mib, goLimit: 67 * mib, limit: 64 * mib},
+		{name: "low GOMEMLIMIT", topics: 500, goLimit: 40 * mib, limit: 96 * mib, remedy: "set GOMEMLIMIT=64MiB"},
+		{name: "advised GOMEMLIMIT", topics: 500, explicit: 64 * mib, goLimit: 64 * mib, limit: 64 * mib},
 	} {
 		b := budget{configured: 64 * mib, standard: 64 * mib, goLimit: c.goLimit, container: c.container, topics: c.topics, partitions: 12 * c.topics}
 		if c.explicit > 0 {
@@ -71,8 +71,8 @@ func TestLimiter(t *testing.T) {
 		with, without             int64 // Go's limit with and without the topics
 		warnings                  int
 	}{
-		{"default", "", "", 83 * mib, 51 * mib, 0},
-		{"RELAY_MEMORY_LIMIT", "", "64MiB", 35 * mib, 35 * mib, 1},
+		{"default", "", "", 80 * mib, 48 * mib, 0},
+		{"RELAY_MEMORY_LIMIT", "", "64MiB", 32 * mib, 32 * mib, 1},
 		{"GOMEMLIMIT", "40MiB", "", initial, initial, 1},
 	} {
 		t.Setenv("GOMEMLIMIT", c.goLimit)
