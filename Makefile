@@ -48,7 +48,7 @@ test test-extended $(TARGETS) lint dist release: export GOGC := 400
 # PostgreSQL for them. Its file targets.go defines each target, and what CI leaves to make test-all.
 UP    := WALRELAY_BINARY='$(CURDIR)/.cache/walrelay' .cache/up
 SUITE  = $(UP) -postgres=false $(WITHOUT) -- .cache/suite $(ARGS)
-test-chaos test-simulation: WITHOUT := -kafka=false
+test-simulation: WITHOUT := -kafka=false
 
 .PHONY: test-tools
 test-tools:
