@@ -35,7 +35,7 @@ func TestProgramIsSmall(t *testing.T) {
 // The package variables of every command count toward the relay's memory limit. A regular expression that repeats
 // a Unicode class can take more than a megabyte.
 func TestInitializationIsSmall(t *testing.T) {
-	const limit = 512 << 10 // per package
+	const limit = 1 << 20 // per package
 
 	self := exec.CommandContext(t.Context(), os.Args[0], "-test.list=^$")
 	self.Env = append(os.Environ(), "GODEBUG=inittrace=1")

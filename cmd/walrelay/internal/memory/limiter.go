@@ -16,10 +16,10 @@ import (
 const (
 	// outsideHeap is the memory that Go's limit does not count, mainly the executable's pages. How many
 	// of those are resident depends on the kernel and its page cache. Before raising it, free as much of the live
-	// heap: a catch-up at the default limit leaves the garbage collector only about 2 MiB of headroom.
+	// heap: a long catch-up at the default limit leaves the garbage collector almost no headroom.
 	outsideHeap = 32 << 20
 
-	// minHeap keeps the garbage collector from running continuously at the smallest RELAY_MEMORY_LIMIT.
+	// minHeap leaves room for a heap at the smallest RELAY_MEMORY_LIMIT.
 	minHeap = 9 << 20
 )
 
