@@ -24,6 +24,8 @@ const (
 
 // runQueue runs the jobs in order, as many at once as the load allows, and returns when all have ended. The
 // background jobs run meanwhile, one at a time. load returns the processors' utilization since its last call.
+//
+// At most one heavy job runs per processor. Such a job is idle during an outage, so the load would admit too many.
 func runQueue(ctx context.Context, jobs []job, load func() float64, run func(job)) {
 	var group sync.WaitGroup
 	defer group.Wait()
@@ -36,26 +38,38 @@ func runQueue(ctx context.Context, jobs []job, load func() float64, run func(job
 	})
 
 	waiting := slices.DeleteFunc(slices.Clone(jobs), func(j job) bool { return j.background })
-	ended := make(chan struct{}, len(waiting))
+	ended := make(chan job, len(waiting))
 	sample := time.NewTicker(samplePeriod)
 	defer sample.Stop()
 
-	for running, limit := 0, runtime.NumCPU(); len(waiting) > 0 && ctx.Err() == nil; {
-		if running < limit {
-			j := waiting[0]
+	cpus := runtime.NumCPU()
+	limit := cpus
+	var running, heavy int
+	for len(waiting) > 0 && ctx.Err() == nil {
+		next := waiting[0]
+		lacksProcessor := next.heavy && heavy >= cpus
+		if running < limit && !lacksProcessor {
 			waiting = waiting[1:]
-			running = running + 1
+			running++
+			if next.heavy {
+				heavy++
+			}
+
 			group.Go(func() {
-				run(j)
-				ended <- struct{}{}
+				run(next)
+				ended <- next
 			})
 			continue
 		}
+
 		select {
-		case <-ended:
+		case j := <-ended:
 			running--
+			if j.heavy {
+				heavy--
+			}
 		case <-sample.C:
-			limit = nextLimit(limit, running, runtime.NumCPU(), load())
+			limit = nextLimit(limit, running, cpus, load())
 		case <-ctx.Done():
 		}
 	}

@@ -83,6 +83,7 @@ type selection struct {
 	separately  bool // each test runs in its own process
 	major       int  // the version of the PostgreSQL server that each process gets; 0 for none
 	background  bool // it only computes, and no result depends on timing
+	heavy       bool // it puts its own servers under a constant load, which takes most of a processor
 	exhaustive  bool // it is a long test at the full depth of make test-all
 	withoutJava bool // each process gets the broker of a machine that has neither Java nor a container engine
 }
