@@ -3,6 +3,9 @@ package chaos
 import (
 	"fmt"
 	"math/rand/v2"
+	"regexp"
+	"strings"
+	"testing"
 )
 
 // poolFault is one kind of failure or change in pool mode. run injects it and describes what it did,
@@ -23,7 +26,7 @@ func poolFaults() []poolFault {
 		}},
 		{"SIGTERM", func(w *fleet, _ *rand.Rand) string {
 			i := w.busierReplica()
-			w.replicas[i].Stop(w.t)
+			w.stopReplica(i)
 			w.restart(i)
 			return fmt.Sprint("replica ", i)
 		}},
@@ -62,6 +65,53 @@ func (w *fleet) busierReplica() int {
 		return 1
 	}
 	return 0
+}
+
+// stopReplica sends SIGTERM, and checks the exit code. A scan can find a new tenant before its privileges are
+// granted. That pipeline is failed until the next scan, and a relay with a failed pipeline exits with code 1.
+func (w *fleet) stopReplica(i int) {
+	replica := w.replicas[i]
+	replica.Terminate(w.t)
+
+	code := replica.Code(w.t)
+	awaitedGrant := code == 1 && failedOnlyForPrivileges(replica.Log())
+	if code != 0 && !awaitedGrant {
+		w.t.Errorf("exit code %d after SIGTERM", code)
+	}
+}
+
+// privilegeLine matches a missing privilege, and the heading of a list of problems.
+var privilegeLine = regexp.MustCompile(`role \S+ lacks .*GRANT |\d+ problems:`)
+
+// failedOnlyForPrivileges reports whether the log ends with a fatal error that lists nothing but missing privileges.
+func failedOnlyForPrivileges(log string) bool {
+	_, fatal, found := strings.Cut(log, "\nwalrelay: ")
+	for line := range strings.Lines(fatal) {
+		if !privilegeLine.MatchString(line) {
+			return false
+		}
+	}
+	return found
+}
+
+func TestOnlyMissingPrivilegesExplainTheExitCode(t *testing.T) {
+	const (
+		running = `{"level":"INFO","msg":"table discovered"}` + "\n"
+		heading = "walrelay: pipeline t_1.outbox: 2 problems:\n"
+		usage   = `{"level":"ERROR","msg":"role \"relay\" lacks USAGE on schema \"t_1\": GRANT USAGE ON SCHEMA t_1 TO relay;"}` + "\n"
+		other   = `{"level":"ERROR","msg":"pipeline t_2.outbox: context deadline exceeded"}` + "\n"
+	)
+
+	for log, want := range map[string]bool{
+		running + heading + usage + usage:         true,
+		running + heading + usage + usage + other: false,
+		running + "walrelay: aborted\n":           false,
+		running + usage:                           false,
+	} {
+		if got := failedOnlyForPrivileges(log); got != want {
+			t.Errorf("got %t, want %t for:\n%s", got, want, log)
+		}
+	}
 }
 
 // terminateBackends terminates the backends that match a pg_stat_activity condition.
