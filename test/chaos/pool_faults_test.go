@@ -80,8 +80,9 @@ func (w *fleet) stopReplica(i int) {
 	}
 }
 
-// privilegeLine matches a missing privilege, and the heading of a list of problems.
-var privilegeLine = regexp.MustCompile(`role \S+ lacks .*GRANT |\d+ problems:`)
+// privilegeLine matches a missing privilege, and the heading of a list of problems. It is anchored because the
+// next pipeline's error can follow a statement on the same line.
+var privilegeLine = regexp.MustCompile(`(role \S+ lacks .*GRANT [^;]*;|\d+ problems:)("})?\n?$`)
 
 // failedOnlyForPrivileges reports whether the log ends with a fatal error that lists nothing but missing privileges.
 func failedOnlyForPrivileges(log string) bool {
@@ -99,12 +100,14 @@ func TestOnlyMissingPrivilegesExplainTheExitCode(t *testing.T) {
 		running = `{"level":"INFO","msg":"table discovered"}` + "\n"
 		heading = "walrelay: pipeline t_1.outbox: 2 problems:\n"
 		usage   = `{"level":"ERROR","msg":"role \"relay\" lacks USAGE on schema \"t_1\": GRANT USAGE ON SCHEMA t_1 TO relay;"}` + "\n"
+		merged  = `{"level":"ERROR","msg":"role \"relay\" lacks USAGE: GRANT USAGE ON SCHEMA t_1 TO relay; pipeline t_2.outbox: aborted"}` + "\n"
 		other   = `{"level":"ERROR","msg":"pipeline t_2.outbox: context deadline exceeded"}` + "\n"
 	)
 
 	for log, want := range map[string]bool{
 		running + heading + usage + usage:         true,
 		running + heading + usage + usage + other: false,
+		running + heading + usage + merged:        false,
 		running + "walrelay: aborted\n":           false,
 		running + usage:                           false,
 	} {
