@@ -53,126 +53,147 @@ func (p checkpointPartitioner) ForTopic(name string) kgo.TopicPartitioner {
 	return p.Partitioner.ForTopic(name)
 }
 
-// readCheckpoint returns the last committed value of key, or nil if there is none.
-//
-// It scans growing ranges, backwards from the end. It cannot use read_committed, because another relay's
-// open transaction may hold the last stable offset before our checkpoint. Instead it interprets the
-// transaction markers itself. Resume has ended all our transactions, so a record without a marker
-// is committed: compaction never leaves an aborted record without its marker.
-func readCheckpoint(ctx context.Context, client *kgo.Client, key string) ([]byte, error) {
+// checkpointLog is a range of the checkpoint partition, and the broker from which to read it.
+type checkpointLog struct {
+	leader     *kgo.Broker
+	topicID    [16]byte
+	start, end int64
+}
+
+// locateCheckpoints returns a log whose end the caller must set.
+func locateCheckpoints(ctx context.Context, client *kgo.Client) (checkpointLog, error) {
 	admin := kadm.NewClient(client)
+	start, err := checkpointOffset(admin.ListStartOffsets(ctx, checkpointTopic))
+	if err != nil {
+		return checkpointLog{}, err
+	}
+
+	topics, err := admin.ListTopics(ctx, checkpointTopic)
+	if err != nil {
+		return checkpointLog{}, err
+	}
+
+	t := topics[checkpointTopic]
+	if t.Err != nil {
+		return checkpointLog{}, t.Err
+	}
+
+	partition := t.Partitions[checkpointPartition]
+	return checkpointLog{leader: client.Broker(int(partition.Leader)), topicID: t.ID, start: start}, partition.Err
+}
+
+func checkpointOffset(offsets kadm.ListedOffsets, err error) (int64, error) {
+	if err != nil {
+		return 0, err
+	}
+
+	listed, ok := offsets.Lookup(checkpointTopic, checkpointPartition)
+	if !ok {
+		return 0, kerr.UnknownTopicOrPartition
+	}
+	return listed.Offset, listed.Err
+}
+
+// peekCheckpoint is like checkpointLog.last, but needs no barrier. A former leader can make it return an older value.
+func peekCheckpoint(ctx context.Context, client *kgo.Client, key string) ([]byte, error) {
 	limited, done := context.WithTimeout(ctx, resumeTimeout)
 	defer done()
 
-	start, end, err := checkpointOffsets(limited, admin)
+	log, err := locateCheckpoints(limited, client)
 	if err != nil {
 		return nil, err
 	}
 
-	leader, id, err := checkpointLeader(limited, admin)
+	log.end, err = checkpointOffset(kadm.NewClient(client).ListEndOffsets(limited, checkpointTopic))
 	if err != nil {
 		return nil, err
 	}
+	return log.last(ctx, key)
+}
 
-	for back, scanned := int64(4), end; ; back *= 8 {
-		from := max(start, end-back)
-		value, err := scanCheckpoints(ctx, client.Broker(int(leader)), id, key, from, scanned, end)
+// last returns the last committed value of key, or nil if there is none.
+//
+// It scans growing ranges, backwards from the end. It cannot use read_committed, because another relay's
+// open transaction may hold the last stable offset before our checkpoint. Instead it interprets the
+// transaction markers itself.
+func (l checkpointLog) last(ctx context.Context, key string) ([]byte, error) {
+	for back, scanned := int64(4), l.end; ; back *= 8 {
+		from := max(l.start, l.end-back)
+		value, err := l.scan(ctx, key, from, scanned)
 		if err != nil {
-			return value, err
+			return nil, err
 		}
-		if value != nil || from == start {
+		if value != nil || from == l.start {
 			return value, nil
 		}
 		scanned = from
 	}
 }
 
-func checkpointOffsets(ctx context.Context, admin *kadm.Client) (start, end int64, err error) {
-	starts, err := admin.ListStartOffsets(ctx, checkpointTopic)
-	if err != nil {
-		return 0, 0, err
-	}
-
-	ends, err := admin.ListEndOffsets(ctx, checkpointTopic)
-	if err != nil {
-		return 0, 0, err
-	}
-
-	first, _ := starts.Lookup(checkpointTopic, checkpointPartition)
-	last, ok := ends.Lookup(checkpointTopic, checkpointPartition)
-	switch {
-	case !ok:
-		return 0, 0, kerr.UnknownTopicOrPartition
-	case first.Err != nil:
-		return 0, 0, first.Err
-	}
-
-	return first.Offset, last.Offset, last.Err
-}
-
-func checkpointLeader(ctx context.Context, admin *kadm.Client) (leader int32, id [16]byte, err error) {
-	topics, err := admin.ListTopics(ctx, checkpointTopic)
-	if err != nil {
-		return 0, id, err
-	}
-
-	t := topics[checkpointTopic]
-	if t.Err != nil {
-		return 0, id, t.Err
-	}
-	return t.Partitions[checkpointPartition].Leader, t.ID, t.Partitions[checkpointPartition].Err
-}
-
-// scanCheckpoints returns the last committed value of key in the offsets [from, end). The
-// offsets from scanned on have none, so it fetches them only to find a transaction marker.
-func scanCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, key string, from, scanned, end int64) (value []byte, err error) {
-	var open struct { // the key's last record, until its transaction marker is read
-		value    []byte
-		producer int64
-	}
-
+// scan returns the last committed value of key in the offsets [from, to). It fetches the offsets
+// from there to the log's end only to find a transaction marker.
+func (l checkpointLog) scan(ctx context.Context, key string, from, to int64) ([]byte, error) {
+	found := committedValue{open: make(map[int64]*kgo.Record)}
 	opts := kgo.ProcessFetchPartitionOpts{KeepControlRecords: true, Offset: from, Topic: checkpointTopic, Partition: checkpointPartition}
-	for opts.Offset < scanned || open.value != nil && opts.Offset < end {
-		partition, err := fetchCheckpoints(ctx, leader, id, opts.Offset)
+	for opts.Offset < to || (len(found.open) > 0 && opts.Offset < l.end) {
+		partition, err := l.fetch(ctx, opts.Offset)
 		if err != nil {
 			return nil, err
 		}
 
-		before := opts.Offset
 		records, next := kgo.ProcessFetchPartition(opts, partition, kgo.DefaultDecompressor(), nil)
 		if records.Err != nil {
 			return nil, records.Err
 		}
+		if next == opts.Offset {
+			return nil, fmt.Errorf("the fetch returned no records at offset %d of %d", next, l.end)
+		}
+		opts.Offset = next
 
 		for _, r := range records.Records {
 			switch {
-			case !r.Attrs.IsControl():
-				if string(r.Key) == key && r.Offset < end { // a later one is a successor's, and may yet be aborted
-					if open.value != nil {
-						value = open.value
-					}
-					open.value = r.Value
-					open.producer = r.ProducerID
-				}
-			case open.value != nil && r.ProducerID == open.producer:
-				if isCommitMarker(r) {
-					value = open.value
-				}
-				open.value = nil
+			case r.Offset >= l.end: // it belongs to a successor's transaction
+			case r.Attrs.IsControl():
+				found.addMarker(r)
+			case r.Offset < to && string(r.Key) == key && r.Value != nil:
+				found.addRecord(r)
 			}
 		}
-
-		opts.Offset = next
-		if next == before {
-			return nil, fmt.Errorf("the fetch returned no records at offset %d of %d", next, end)
-		}
 	}
 
-	if open.value != nil {
-		value = open.value
+	if found.last == nil {
+		return nil, nil
+	}
+	return found.last.Value, nil
+}
+
+// committedValue finds the last committed record among those of one key.
+//
+// A transactional record counts only if its producer's next marker is a commit. One without a marker is
+// still open, or has arrived after its transaction was aborted. Compaction keeps a marker as long as its records.
+type committedValue struct {
+	last *kgo.Record
+	open map[int64]*kgo.Record // by producer id: the last record that awaits its marker
+}
+
+func (c *committedValue) addRecord(r *kgo.Record) {
+	if r.Attrs.IsTransactional() {
+		c.open[r.ProducerID] = r
+		return
+	}
+	c.last = r
+}
+
+func (c *committedValue) addMarker(marker *kgo.Record) {
+	r := c.open[marker.ProducerID]
+	delete(c.open, marker.ProducerID)
+	if r == nil || !isCommitMarker(marker) {
+		return
 	}
 
-	return value, nil
+	if c.last == nil || c.last.Offset < r.Offset {
+		c.last = r
+	}
 }
 
 // isCommitMarker decodes a control record's key: an int16 version and an int16 type, 1 for commit.
@@ -180,7 +201,7 @@ func isCommitMarker(marker *kgo.Record) bool {
 	return len(marker.Key) >= 4 && binary.BigEndian.Uint16(marker.Key[2:]) == 1
 }
 
-func fetchCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, offset int64) (*kmsg.FetchResponseTopicPartition, error) {
+func (l checkpointLog) fetch(ctx context.Context, offset int64) (*kmsg.FetchResponseTopicPartition, error) {
 	ctx, done := context.WithTimeout(ctx, resumeTimeout)
 	defer done()
 
@@ -191,7 +212,7 @@ func fetchCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, offs
 
 	topic := kmsg.NewFetchRequestTopic()
 	topic.Topic = checkpointTopic
-	topic.TopicID = id
+	topic.TopicID = l.topicID
 	topic.Partitions = append(topic.Partitions, partition)
 
 	req := kmsg.NewPtrFetchRequest()
@@ -200,7 +221,7 @@ func fetchCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, offs
 	req.SessionEpoch = -1
 	req.Topics = append(req.Topics, topic)
 
-	resp, err := leader.RetriableRequest(ctx, req)
+	resp, err := l.leader.RetriableRequest(ctx, req)
 	if err != nil {
 		return nil, err
 	}

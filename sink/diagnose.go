@@ -23,11 +23,11 @@ func (c *Config) Explain(err error) (hint string, wasRefused bool) {
 	return c.auth().Explain(err)
 }
 
-// CheckCheckpoint reads the checkpoint that Resume would return for shard, without fencing its relay.
+// CheckCheckpoint reads the last committed checkpoint of shard, without writing or fencing its relay.
 // If Resume would refuse it, problem and hint are the reason and the suggested fix.
 func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard string) (problem, hint string, err error) {
 	key := c.transactionalID(shard)
-	value, err := readCheckpoint(ctx, client, key)
+	value, err := peekCheckpoint(ctx, client, key)
 	if err != nil {
 		return "", "", err
 	}

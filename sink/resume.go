@@ -29,6 +29,7 @@ func (txs *transactions) clientOptions() []kgo.Opt {
 
 	return []kgo.Opt{
 		kgo.TransactionalID(id),
+		kgo.WithHooks(&txs.route),
 		kgo.TransactionTimeout(transactionTimeout),
 		kgo.ConcurrentTransactionsBackoff(concurrentBackoff),
 		kgo.RecordPartitioner(checkpointPartitioner{txs.p.cfg.Partitioner.forClient()}),
@@ -59,25 +60,9 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 	}
 
 	ts.startSession(p.cfg.transactionalID(shard))
-	p.client.Load().Close()
-
-	client, err := p.newClient()
+	_, value, err := ts.fenceAndRead(ctx)
 	if err != nil {
 		return checkpoint.Saved{}, err
-	}
-
-	p.client.Store(client)
-	if _, _, err := client.ProducerID(limited); err != nil {
-		return checkpoint.Saved{}, p.producerIDError(ts.id(), err)
-	}
-	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
-		return checkpoint.Saved{}, fmt.Errorf("open the exactly-once checkpoint topic: %w", err)
-	}
-
-	value, err := readCheckpoint(ctx, client, ts.id())
-	if err != nil {
-		p.topics.get(checkpointTopic).info.Store(nil) // look it up again: it may have been deleted
-		return checkpoint.Saved{}, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
 	}
 
 	saved, err := parseCheckpoint(ts.id(), value)
@@ -87,6 +72,44 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 
 	ts.ready()
 	return saved, nil
+}
+
+// fenceAndRead replaces the client with one that has a new epoch, and returns the last committed checkpoint.
+func (txs *transactions) fenceAndRead(ctx context.Context) (epoch producerEpoch, value []byte, err error) {
+	limited, done := context.WithTimeout(ctx, resumeTimeout)
+	defer done()
+
+	p := txs.p
+	p.client.Load().Close()
+	client, err := p.newClient()
+	if err != nil {
+		return epoch, nil, err
+	}
+	p.client.Store(client)
+
+	epoch, err = currentEpoch(limited, client) // Kafka answers once it has written the markers of the previous epoch
+	if err != nil {
+		return epoch, nil, p.producerIDError(txs.id(), err)
+	}
+	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
+		return epoch, nil, fmt.Errorf("open the exactly-once checkpoint topic: %w", err)
+	}
+
+	value, err = p.readCheckpoint(ctx, client, txs.id())
+	if err != nil {
+		p.topics.get(checkpointTopic).info.Store(nil) // look it up again: it may have been deleted
+		return epoch, nil, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
+	}
+	return epoch, value, nil
+}
+
+// readCheckpoint returns the last committed value of key, or nil if there is none.
+func (p *Producer) readCheckpoint(ctx context.Context, client *kgo.Client, key string) ([]byte, error) {
+	log, err := p.writeBarrier(ctx, client)
+	if err != nil {
+		return nil, err
+	}
+	return log.last(ctx, key)
 }
 
 // transactionalID returns the transactional id of an outbox, which is also the key of its checkpoint.

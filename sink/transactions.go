@@ -45,6 +45,7 @@ type transactions struct {
 	unsent      []*Entry  // those that the client has not received
 	size        int
 	pacing      pacing
+	route       commitRoute
 	inFlight    atomic.Int64  // records whose promise has not been called
 	clientBytes atomic.Int64  // memory of their entries
 	drained     chan struct{} // signaled when inFlight reaches 0
@@ -329,6 +330,8 @@ func (txs *transactions) beginTransaction(client *kgo.Client) error {
 	case <-txs.errs: // left over from the previous transaction
 	default:
 	}
+
+	txs.route.reset()
 	return client.BeginTransaction()
 }
 
@@ -387,6 +390,13 @@ func (txs *transactions) commitCheckpoint(ctx context.Context) error {
 
 	txs.committedAt = time.Now()
 	txs.pacing.roundTrip = txs.committedAt.Sub(sent)
+	if txs.route.direct() {
+		return nil
+	}
+
+	if err := txs.leaveEpoch(ctx, producerEpoch{id: record.ProducerID, number: record.ProducerEpoch}); err != nil {
+		return fmt.Errorf("verify a resent commit: %v", err) // not %w, because no event is at fault
+	}
 	return nil
 }
 

@@ -1,11 +1,8 @@
 package sink
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -243,7 +240,7 @@ func TestIdleCheckpoint(t *testing.T) {
 	to.settled.Store(true)
 
 	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(10 * time.Millisecond) {
-		value, err := readCheckpoint(t.Context(), k.client, "test-"+shard)
+		value, err := peekCheckpoint(t.Context(), k.client, "test-"+shard)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -256,110 +253,6 @@ func TestIdleCheckpoint(t *testing.T) {
 		if time.Now().After(deadline) {
 			t.Fatal("a settled row is never taken off the record")
 		}
-	}
-}
-
-// The checkpoint is found despite other relays' records, aborted records, and an open transaction
-// that holds back the last stable offset.
-func TestLastCheckpointIsFound(t *testing.T) {
-	t.Parallel()
-	k := anyKafka(t)
-	topic := name(t, "events")
-	mine := name(t, "mine")
-	other := name(t, "other")
-	r := startExactlyOnce(t, k, nil)
-	neighbour := startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second })
-	r.resume(t, mine)
-	neighbour.resume(t, other)
-	a := &saver{acks: newAcks()}
-	b := &saver{acks: newAcks()}
-	open, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.TransactionalID(name(t, "open")))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer open.Close()
-	if err := open.BeginTransaction(); err != nil {
-		t.Fatal(err)
-	}
-	if err := open.ProduceSync(t.Context(), &kgo.Record{Topic: checkpointTopic, Key: []byte("open")}).FirstErr(); err != nil {
-		t.Fatal(err)
-	}
-
-	r.produceFor(t, a, 1, topic)
-	r.Hurry()
-	a.wait(t, 1)
-
-	for token := uint64(1); token <= 30; token++ {
-		neighbour.produceFor(t, b, token, topic)
-		neighbour.Hurry()
-		b.wait(t, int(token))
-	}
-
-	if s := r.resume(t, mine); s.Position.XID != 1 {
-		t.Errorf("the position is %+v, want 1", s)
-	}
-	if s := neighbour.resume(t, other); s.Position.XID != 30 {
-		t.Errorf("the neighbour's position is %+v, want 30", s)
-	}
-	if err := open.EndTransaction(t.Context(), kgo.TryAbort); err != nil {
-		t.Error(err)
-	}
-}
-
-// A search finds a record that exceeds a fetch, and ignores those written after it began.
-func TestCheckpointSearchBounds(t *testing.T) {
-	k := anyKafka(t)
-	key := name(t, "key")
-	startExactlyOnce(t, k, nil).resume(t, key) // creates the topic
-	large := make([]byte, checkpointFetchBytes+100_000)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(large)
-	leader, id, err := checkpointLeader(t.Context(), k.admin)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	var records []*kgo.Record
-	for _, value := range [][]byte{large, []byte("own"), []byte("successor")} {
-		r := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: value}
-		if err := k.client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
-			t.Fatal(err)
-		}
-		records = append(records, r)
-	}
-
-	for _, last := range records {
-		got, err := scanCheckpoints(t.Context(), k.client.Broker(int(leader)), id, key, records[0].Offset, last.Offset+1, last.Offset+1)
-		if err != nil || !bytes.Equal(got, last.Value) {
-			t.Errorf("up to offset %d: got %.20q and error %v, want %.20q", last.Offset, got, err, last.Value)
-		}
-	}
-}
-
-// A search rejects an aborted record even if its marker is in the range that was already scanned.
-func TestCheckpointSearchFollowsMarker(t *testing.T) {
-	t.Parallel()
-	k := startFake(t)
-	key := name(t, "key")
-	startExactlyOnce(t, k, nil).resume(t, key)                                                                          // creates the topic
-	aborted := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: make([]byte, checkpointFetchBytes+100_000)} // fills a fetch
-	client, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.TransactionalID(key), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-
-	err = errors.Join(client.BeginTransaction(), client.ProduceSync(t.Context(), aborted).FirstErr(), client.EndTransaction(t.Context(), kgo.TryAbort))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	leader, id, err := checkpointLeader(t.Context(), k.admin)
-	if err != nil {
-		t.Fatal(err)
-	}
-	marker := aborted.Offset + 1
-	if got, err := scanCheckpoints(t.Context(), k.client.Broker(int(leader)), id, key, aborted.Offset, marker, marker+1); err != nil || got != nil {
-		t.Errorf("got %d bytes and error %v, want no checkpoint", len(got), err)
 	}
 }
 

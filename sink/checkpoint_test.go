@@ -1,0 +1,248 @@
+package sink
+
+import (
+	"bytes"
+	"errors"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// The checkpoint is found despite other relays' records, aborted records, and an open transaction
+// that holds back the last stable offset.
+func TestLastCheckpointIsFound(t *testing.T) {
+	t.Parallel()
+	k := anyKafka(t)
+	topic := name(t, "events")
+	mine := name(t, "mine")
+	other := name(t, "other")
+	r := startExactlyOnce(t, k, nil)
+	neighbour := startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second })
+	r.resume(t, mine)
+	neighbour.resume(t, other)
+	a := &saver{acks: newAcks()}
+	b := &saver{acks: newAcks()}
+	open, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.TransactionalID(name(t, "open")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer open.Close()
+	if err := open.BeginTransaction(); err != nil {
+		t.Fatal(err)
+	}
+	if err := open.ProduceSync(t.Context(), &kgo.Record{Topic: checkpointTopic, Key: []byte("open")}).FirstErr(); err != nil {
+		t.Fatal(err)
+	}
+
+	r.produceFor(t, a, 1, topic)
+	r.Hurry()
+	a.wait(t, 1)
+
+	for token := uint64(1); token <= 30; token++ {
+		neighbour.produceFor(t, b, token, topic)
+		neighbour.Hurry()
+		b.wait(t, int(token))
+	}
+
+	if s := r.resume(t, mine); s.Position.XID != 1 {
+		t.Errorf("the position is %+v, want 1", s)
+	}
+	if s := neighbour.resume(t, other); s.Position.XID != 30 {
+		t.Errorf("the neighbour's position is %+v, want 30", s)
+	}
+	if err := open.EndTransaction(t.Context(), kgo.TryAbort); err != nil {
+		t.Error(err)
+	}
+}
+
+// A search finds a record that exceeds a fetch, and ignores those written after it began.
+func TestCheckpointSearchBounds(t *testing.T) {
+	k := anyKafka(t)
+	key := name(t, "key")
+	startExactlyOnce(t, k, nil).resume(t, key) // creates the topic
+	large := make([]byte, checkpointFetchBytes+100_000)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(large)
+	log, err := locateCheckpoints(t.Context(), k.client)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	var records []*kgo.Record
+	for _, value := range [][]byte{large, []byte("own"), []byte("successor")} {
+		r := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: value}
+		if err := k.client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
+			t.Fatal(err)
+		}
+		records = append(records, r)
+	}
+
+	for _, last := range records {
+		log.end = last.Offset + 1
+		got, err := log.scan(t.Context(), key, records[0].Offset, log.end)
+		if err != nil || !bytes.Equal(got, last.Value) {
+			t.Errorf("up to offset %d: got %.20q and error %v, want %.20q", last.Offset, got, err, last.Value)
+		}
+	}
+}
+
+// A search rejects an aborted record even if its marker is in the range that was already scanned.
+func TestCheckpointSearchFollowsMarker(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	key := name(t, "key")
+	startExactlyOnce(t, k, nil).resume(t, key)                                                                          // creates the topic
+	aborted := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: make([]byte, checkpointFetchBytes+100_000)} // fills a fetch
+	client, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.TransactionalID(key), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+
+	err = errors.Join(client.BeginTransaction(), client.ProduceSync(t.Context(), aborted).FirstErr(), client.EndTransaction(t.Context(), kgo.TryAbort))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	log, err := locateCheckpoints(t.Context(), k.client)
+	if err != nil {
+		t.Fatal(err)
+	}
+	marker := aborted.Offset + 1
+	log.end = marker + 1
+	if got, err := log.scan(t.Context(), key, aborted.Offset, marker); err != nil || got != nil {
+		t.Errorf("got %d bytes and error %v, want no checkpoint", len(got), err)
+	}
+}
+
+// writeCheckpoints writes the steps of a script to the checkpoint topic, and returns the offset of the last record. A step
+// is "commit", "abort", or a value for a transaction. A value that starts with "!" is written without a transaction.
+func (k *kafka) writeCheckpoints(t *testing.T, key, script string) (offset int64) {
+	t.Helper()
+	client, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.TransactionalID(key), kgo.ConcurrentTransactionsBackoff(concurrentBackoff))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(client.Close)
+
+	open := false
+	for step := range strings.FieldsSeq(script) {
+		record := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: []byte(step)}
+		switch {
+		case step == "commit", step == "abort":
+			open = false
+			err = client.EndTransaction(t.Context(), step == "commit")
+		case step[0] == '!':
+			err = k.client.ProduceSync(t.Context(), record).FirstErr()
+		case open:
+			err = client.ProduceSync(t.Context(), record).FirstErr()
+		default:
+			open = true
+			err = errors.Join(client.BeginTransaction(), client.ProduceSync(t.Context(), record).FirstErr())
+		}
+		if err != nil {
+			t.Fatalf("step %s: %v", step, err)
+		}
+		offset = max(offset, record.Offset)
+	}
+	return offset
+}
+
+// Only a commit marker makes a transactional record count.
+func TestOnlyCommittedCheckpointCounts(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	r := startExactlyOnce(t, k, nil)
+	r.resume(t, "shard") // creates the topic
+
+	for script, want := range map[string]string{
+		"a commit b commit":                        "b",
+		"a commit b abort":                         "a",
+		"a commit b c abort":                       "a",
+		"a commit b c commit":                      "c",
+		"a commit b":                               "a",
+		"a commit b c d e f g":                     "a",
+		"a commit b abort c abort d abort e abort": "a",
+		"a":           "",
+		"a commit !b": "!b",
+		"!a b":        "!a",
+		"!a b commit": "b",
+		"a !b commit": "!b",
+	} {
+		k.writeCheckpoints(t, script, script)
+		got, err := r.readCheckpoint(t.Context(), k.client, script)
+		if err != nil || string(got) != want {
+			t.Errorf("after %q, the relay reads %q with error %v, want %q", script, got, err, want)
+		}
+
+		before := k.end(t, checkpointTopic)
+		got, err = peekCheckpoint(t.Context(), k.client, script)
+		if err != nil || string(got) != want {
+			t.Errorf("after %q, doctor reads %q with error %v, want %q", script, got, err, want)
+		}
+		if k.end(t, checkpointTopic) != before {
+			t.Error("doctor has written to the topic")
+		}
+	}
+}
+
+// A record that arrived after its abort joins the next transaction, so a successor's marker does not vouch for it.
+func TestCheckpointSearchIgnoresLaterMarker(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	startExactlyOnce(t, k, nil).resume(t, "shard") // creates the topic
+	successor := k.writeCheckpoints(t, "key", "a commit hanging successor commit")
+	log, err := locateCheckpoints(t.Context(), k.client)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	log.end = successor
+	if got, err := log.last(t.Context(), "key"); err != nil || string(got) != "a" {
+		t.Errorf("got %q and error %v, want a", got, err)
+	}
+}
+
+// Compaction keeps the marker of the last committed checkpoint, and a single barrier.
+func TestCheckpointSurvivesCompaction(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	r := startExactlyOnce(t, k, nil)
+	r.resume(t, "shard") // creates the topic
+	k.writeCheckpoints(t, "key", "a commit b commit c abort")
+	for range 3 {
+		r.resume(t, "shard")
+	}
+
+	before := k.fake.PartitionInfo(checkpointTopic, checkpointPartition).NumBytes
+	k.fake.Compact()
+	if after := k.fake.PartitionInfo(checkpointTopic, checkpointPartition).NumBytes; after >= before {
+		t.Fatalf("compaction has left %d of %d bytes", after, before)
+	}
+	if got, err := r.readCheckpoint(t.Context(), k.client, "key"); err != nil || string(got) != "b" {
+		t.Errorf("got %q and error %v, want b", got, err)
+	}
+}
+
+// A barrier that Kafka refuses names the fix, and is no fault of an event.
+func TestBarrierRefused(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	r := startExactlyOnce(t, k, nil)
+	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotLeaderForPartition, Count: 2})
+	r.resume(t, "shard")
+
+	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.TopicAuthorizationFailed, Count: 1})
+	_, err := r.Resume(t.Context(), "shard")
+	if err == nil || Classify(err) != Session || !strings.Contains(err.Error(), "has Write on") {
+		t.Errorf("got %v", err)
+	}
+	if _, last := r.Refusals(); last.Reason != kerr.TopicAuthorizationFailed.Message {
+		t.Errorf("the last refusal is %+v", last)
+	}
+}
