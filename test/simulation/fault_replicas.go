@@ -32,7 +32,7 @@ func (l serialListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return serialConn{Conn: conn, w: l.w}, nil
+	return serialConn{Conn: l.w.withLateRequests(conn), w: l.w}, nil
 }
 
 type serialConn struct {

@@ -93,7 +93,7 @@ func vary(p Plan) Plan {
 		p.Steps = append(p.Steps, g.backlog(p)...)
 	}
 	p.Steps = sorted(p.Steps)
-	return replicated(busy(inProgress(p)))
+	return lateRequests(replicated(busy(inProgress(p))))
 }
 
 // retarget returns the steps with their topics replaced by those of the plan's settings.
