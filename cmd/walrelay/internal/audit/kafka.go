@@ -166,7 +166,7 @@ func (c *consumer) locate(ctx context.Context) error {
 		return fmt.Errorf("list the offsets at the start of the range: %w", err)
 	}
 
-	ends, err := c.admin.ListEndOffsets(ctx, c.names...)
+	ends, err := c.listEndOffsets(ctx)
 	if err != nil {
 		return fmt.Errorf("list end offsets: %w", err)
 	}
