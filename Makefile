@@ -7,7 +7,7 @@ LDFLAGS  := -s -w -X main.version=$(VERSION)
 ARGS     ?=
 
 # The latest release, whose Go API must be preserved.
-RELEASE  := e21094a4
+RELEASE  := 28484bc6
 
 # Build everything as it is released. A mix of settings would compile each package twice. With -trimpath, other
 # clones and the builds of earlier releases also share Go's build cache.
@@ -18,7 +18,7 @@ export GOFLAGS     := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS))
 
 .PHONY: help
 help: ## List the targets
-	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Not "go run": it exits with 1 after Ctrl-C, which make reports as an error.
 .PHONY: demo
@@ -39,7 +39,7 @@ release: ## Build dist/ and push the image and the Helm chart: make release TAG=
 	$(GO) run ./packaging -tag "$${TAG:?}" -image "$${IMAGE:?}" $(ARGS)
 
 TARGETS := test-integration test-versions test-long test-chaos test-simulation test-race test-packaging test-examples \
-           test-debezium test-apicurio test-frameworks
+           test-debezium test-apicurio test-frameworks test-kafka3
 
 # Trade memory for less garbage collection in the compiler, the linters and the tests.
 test test-extended $(TARGETS) lint dist release: export GOGC := 400
@@ -48,7 +48,7 @@ test test-extended $(TARGETS) lint dist release: export GOGC := 400
 # PostgreSQL for them. Its file targets.go defines each target, and what CI leaves to make test-all.
 UP    := WALRELAY_BINARY='$(CURDIR)/.cache/walrelay' .cache/up
 SUITE  = $(UP) -postgres=false $(WITHOUT) -- .cache/suite $(ARGS)
-test-simulation: WITHOUT := -kafka=false
+test-simulation test-kafka3: WITHOUT := -kafka=false
 
 .PHONY: test-tools
 test-tools:
@@ -71,6 +71,7 @@ test-all: ## Run test and test-extended
 test-extended: ## Run lint, apidiff, vuln and the test-* targets below, all from one queue
 test-integration: ## Test every feature with Kafka and one PostgreSQL version
 test-versions: ## Run the version-sensitive tests on the rest of PostgreSQL 14 to 19
+test-kafka3: ## Run the tests of transactions and of the main paths on Kafka 3
 test-long: ## Run the large and exhaustive tests, including upgrades from older releases
 test-chaos: ## Run 75 seconds of chaos for each relay mode and delivery mode, and a shorter run for the pool
 test-simulation: ## Run the simulation's main scenarios with the race detector, and all those that make test omits

@@ -1,8 +1,12 @@
 package sink
 
 import (
+	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"net"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -119,6 +123,54 @@ func TestCommitAfterCoordinatorMove(t *testing.T) {
 	}
 	if n := s.log.count(epochRenewed); n != 1 {
 		t.Errorf("the epoch was renewed %d times, want once", n)
+	}
+}
+
+// breakingConn breaks after it has sent a commit, as long as breaks is positive.
+type breakingConn struct {
+	net.Conn
+	breaks *atomic.Int32
+}
+
+func (c breakingConn) Write(request []byte) (int, error) {
+	n, err := c.Conn.Write(request)
+	if kmsg.Key(binary.BigEndian.Uint16(request[4:])) == kmsg.EndTxn && c.breaks.Add(-1) >= 0 {
+		c.Close()
+	}
+	return n, err
+}
+
+// A real broker raises the epoch as the renewal expects, so a broken connection fails no record.
+func TestCommitOnBrokenConnection(t *testing.T) {
+	t.Parallel()
+	k := anyKafka(t)
+	var breaks atomic.Int32
+	dialer := kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return breakingConn{Conn: conn, breaks: &breaks}, nil
+	})
+
+	topic := name(t, "events")
+	r := start(t, k, func(c *Config) { c.Transactional = true }, dialer)
+	r.resume(t, name(t, "shard"))
+	to := &saver{acks: newAcks()}
+	for token := uint64(1); token <= 3; token++ {
+		breaks.Store(1)
+		r.produceFor(t, to, token, topic)
+		r.Hurry()
+		if failed := to.wait(t, int(token)); len(failed) > 0 {
+			t.Fatal(failed)
+		}
+	}
+
+	if got := fmt.Sprint(k.committed(t, topic)); got != "[1 2 3]" {
+		t.Errorf("the topic has %s", got)
+	}
+	if n := r.log.count(epochRenewed); k.fake == nil && strings.Contains(os.Getenv("HARNESS_KAFKA"), "Kafka 3") && n != 3 {
+		t.Errorf("the epoch was renewed %d times, want 3", n)
 	}
 }
 

@@ -169,7 +169,7 @@ func (b *bench) startApacheKafka(ctx context.Context, install *kraft.Install) (e
 	b.kafkaDelay.To(direct)
 	b.target.addr, _, _ = k.Listener(nearListener)
 	b.broker = k
-	b.result.Kafka = "Apache Kafka " + kraft.Version
+	b.result.Kafka = "Apache Kafka " + kraft.Selected()
 	return nil
 }
 

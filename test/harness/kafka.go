@@ -157,7 +157,7 @@ func startKafka(ctx context.Context, fetch bool, progress func(string), advertis
 		if err != nil {
 			return nil, "", err
 		}
-		return &Cluster{What: "Apache Kafka " + kraft.Version, Real: true, addr: b.Direct(), broker: b}, "", nil
+		return &Cluster{What: "Apache Kafka " + kraft.Selected(), Real: true, addr: b.Direct(), broker: b}, "", nil
 	}
 	if !errors.Is(err, kraft.ErrUnavailable) {
 		return nil, "", err

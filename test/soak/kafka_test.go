@@ -32,7 +32,7 @@ func (s *soak) startKafka() {
 
 	s.admin = kadm.NewClient(s.kafkaClient())
 	s.must(s.await("all brokers have registered", s.kafkaHealthy))
-	s.log("Apache Kafka %s on %v", kraft.Version, s.seeds)
+	s.log("Apache Kafka %s on %v", kraft.Selected(), s.seeds)
 }
 
 func (s *soak) kafkaClient(opts ...kgo.Opt) *kgo.Client {

@@ -125,7 +125,7 @@ func New(ctx context.Context, install *Install, advertised string, opts ...Optio
 		err = b.Start(ctx)
 	}
 	if err != nil {
-		err = fmt.Errorf("start Apache Kafka %s: %w\n%s", Version, err, b.logTail())
+		err = fmt.Errorf("start Apache Kafka %s: %w\n%s", Selected(), err, b.logTail())
 		return nil, errors.Join(err, b.Close())
 	}
 	return b, nil

@@ -3,8 +3,10 @@
 package kraft
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 
@@ -12,8 +14,19 @@ import (
 	"walrelay/test/harness/jars"
 )
 
-// Version is the Apache Kafka version under test.
-const Version = "4.4.0"
+const (
+	// Version is the Apache Kafka version under test, unless EnvVersion selects another.
+	Version = "4.4.0"
+
+	// Version3 is a release without transaction version 2.
+	Version3 = "3.9.1"
+
+	// EnvVersion selects the version of the brokers that this package starts.
+	EnvVersion = "HARNESS_KAFKA_VERSION"
+)
+
+// Selected returns the version that Find provides.
+func Selected() string { return cmp.Or(os.Getenv(EnvVersion), Version) }
 
 // ErrUnavailable means that a prerequisite of Kafka is missing.
 var ErrUnavailable = jars.ErrUnavailable
@@ -23,8 +36,9 @@ type Install struct{ *jars.Install }
 
 // Find returns the cached Kafka, downloading it first if needed and fetch is set.
 func Find(ctx context.Context, cfg localdev.Config, fetch bool, progress func(string)) (*Install, error) {
+	version := Selected()
 	in, err := jars.Find(ctx, cfg, jars.Program{
-		Name: "Apache Kafka " + Version, Folder: "kafka-" + Version, Parts: []string{"org.apache.kafka:kafka_2.13:" + Version}, Prepare: format,
+		Name: "Apache Kafka " + version, Folder: "kafka-" + version, Parts: []string{"org.apache.kafka:kafka_2.13:" + version}, Prepare: format,
 	}, fetch, progress)
 	if err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"walrelay/test/harness"
+	"walrelay/test/harness/kraft"
 )
 
 const (
@@ -78,6 +79,10 @@ func (j job) arguments() []string {
 		up := filepath.Join(j.pkg.root(), upPath)
 		const onlyGo = `exec env PATH="$(go env GOROOT)/bin" "$@"`
 		args = append([]string{"sh", "-c", onlyGo, "sh", "JAVA_HOME=", harness.EnvBrokers + "=", harness.EnvStrict + "=", up, "-postgres=false", "--"}, args...)
+	}
+	if j.kafka3 {
+		up := filepath.Join(j.pkg.root(), upPath)
+		args = append([]string{"env", harness.EnvBrokers + "=", kraft.EnvVersion + "=" + kraft.Version3, up, "-postgres=false", "--"}, args...)
 	}
 	if j.background {
 		return append([]string{"nice", "-n", "19"}, args...)

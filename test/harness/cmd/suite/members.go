@@ -25,25 +25,61 @@ func pinned(dir string) ([]string, error) {
 	})
 }
 
+// callers returns the tests in dir that call a function of its test files.
+func callers(dir, function string) ([]string, error) {
+	refs, err := readReferences(dir)
+	return refs.tests([]string{function}), err
+}
+
 func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, error) {
-	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
-	if err != nil {
+	refs, err := readReferences(dir)
+	if err != nil || len(refs.users["harness"])+len(refs.users["fixture"]) == 0 {
 		return nil, err
 	}
 
-	users := map[string][]string{} // name to the declarations that refer to it
 	var reached []string
-	usesHarness := false
+	for selector, user := range refs.selectors {
+		if wanted(selector) {
+			reached = append(reached, user)
+		}
+	}
+	return refs.tests(reached), nil
+}
+
+// references holds what the declarations in a package's test files refer to.
+type references struct {
+	users     map[string][]string          // name to the declarations that refer to it
+	selectors map[*ast.SelectorExpr]string // expression to its declaration
+}
+
+// tests returns the tests among the declarations and their users, direct or not.
+func (r references) tests(reached []string) []string {
+	for i := 0; i < len(reached); i++ {
+		for _, user := range r.users[reached[i]] {
+			if !slices.Contains(reached, user) {
+				reached = append(reached, user)
+			}
+		}
+	}
+
+	slices.Sort(reached)
+	return slices.DeleteFunc(slices.Compact(reached), func(name string) bool { return !strings.HasPrefix(name, "Test") })
+}
+
+func readReferences(dir string) (references, error) {
+	refs := references{users: map[string][]string{}, selectors: map[*ast.SelectorExpr]string{}}
+	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
+	if err != nil {
+		return refs, err
+	}
+
 	scan := func(name string, declaration ast.Node) {
 		ast.Inspect(declaration, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.Ident:
-				users[n.Name] = append(users[n.Name], name)
-				usesHarness = usesHarness || n.Name == "harness" || n.Name == "fixture"
+				refs.users[n.Name] = append(refs.users[n.Name], name)
 			case *ast.SelectorExpr:
-				if wanted(n) && !slices.Contains(reached, name) {
-					reached = append(reached, name)
-				}
+				refs.selectors[n] = name
 			}
 			return true
 		})
@@ -52,7 +88,7 @@ func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, 
 	for _, name := range files {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
 		if err != nil {
-			return nil, err
+			return refs, err
 		}
 
 		ast.Inspect(file, func(n ast.Node) bool {
@@ -69,16 +105,7 @@ func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, 
 			return false
 		})
 	}
-
-	for i := 0; i < len(reached); i++ {
-		for _, user := range users[reached[i]] {
-			if !slices.Contains(reached, user) {
-				reached = append(reached, user)
-			}
-		}
-	}
-	slices.Sort(reached)
-	return slices.DeleteFunc(reached, func(name string) bool { return !usesHarness || !strings.HasPrefix(name, "Test") }), nil
+	return refs, nil
 }
 
 // refersTo reports whether e names the suite. A test that chooses or inspects the server's major

@@ -29,6 +29,9 @@ var cases = []func(*T){helper}`
 			t.Errorf("%s: got %v, %v; want %s", suite, got, err, want)
 		}
 	}
+	if got, err := callers(dir, "helper"); err != nil || strings.Join(got, " ") != "TestIndirect" {
+		t.Errorf("callers: got %v, %v", got, err)
+	}
 	if got, err := pinned(dir); err != nil || strings.Join(got, " ") != "TestPinned" {
 		t.Errorf("pinned: got %v, %v", got, err)
 	}

@@ -85,6 +85,7 @@ type selection struct {
 	background  bool // it only computes, and no result depends on timing
 	heavy       bool // it puts its own servers under a constant load, which takes most of a processor
 	exhaustive  bool // it is a long test at the full depth of make test-all
+	kafka3      bool // each process gets a Kafka 3 broker
 	withoutJava bool // each process gets the broker of a machine that has neither Java nor a container engine
 }
 

@@ -101,7 +101,7 @@ func TestCILeavesAFixedList(t *testing.T) {
 	}
 
 	want := []string{"chaos wal,exactly-once", "chaos polling,exactly-once", "chaos keep,exactly-once", "chaos messages,exactly-once",
-		"apicurio", "frameworks", "versions postgres-16", "versions postgres-17", "versions postgres-18"}
+		"chaos auto,exactly-once,kafka3", "apicurio", "frameworks", "versions postgres-16", "versions postgres-17", "versions postgres-18"}
 	if left = slices.Compact(left); !slices.Equal(left, want) {
 		t.Errorf("CI leaves %q, want %q", left, want)
 	}
