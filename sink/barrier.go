@@ -18,15 +18,16 @@ import (
 // barrierKey is the key of the tombstones that writeBarrier appends. It has no hyphen, so it is no transactional id.
 const barrierKey = "walrelay.barrier"
 
+// barrierTimeout is how long a broker waits for its replicas. The next attempt may then find the real leader.
+const barrierTimeout = resumeTimeout / 3
+
 // writeBarrier appends a tombstone to the checkpoint partition, and returns the log that precedes it.
 //
 // A broker that is cut off from the controller can lose the leadership without learning of it. It keeps
 // answering reads, but lacks the latest checkpoints and markers. It cannot acknowledge a write with
 // acks=all, because the other replicas no longer follow it.
 func (p *Producer) writeBarrier(ctx context.Context, client *kgo.Client) (checkpointLog, error) {
-	ctx, done := context.WithTimeout(ctx, resumeTimeout)
-	defer done()
-
+	began := time.Now()
 	for failures := 1; ; failures++ {
 		log, err := locateCheckpoints(ctx, client)
 		if err != nil {
@@ -37,7 +38,9 @@ func (p *Producer) writeBarrier(ctx context.Context, client *kgo.Client) (checkp
 		if err == nil {
 			return log, nil
 		}
-		if kerr.IsRetriable(err) && timing.Sleep(ctx, backoff(failures)) == nil {
+
+		retry := kerr.IsRetriable(err) && time.Since(began) < resumeTimeout
+		if retry && timing.Sleep(ctx, backoff(failures)) == nil {
 			continue
 		}
 
@@ -51,15 +54,20 @@ func barrierHint(err error) string {
 	switch {
 	case !answered || kafka == kerr.RequestTimedOut:
 		return "check that the topic's replicas are running, and that each broker reaches the controller"
+	case kafka == kerr.TopicAuthorizationFailed:
+		return "check that the relay's user has Write on the topic"
 	case kafka.Retriable:
 		return retriableHint(kafka.Message)
 	}
-	return "check that the relay's user has Write on the topic"
+	return "check the topic's settings and the broker's log"
 }
 
 // appendTombstone returns the tombstone's offset. It builds the request itself, because a transactional
 // client produces only within transactions.
 func (l checkpointLog) appendTombstone(ctx context.Context) (int64, error) {
+	ctx, done := context.WithTimeout(ctx, resumeTimeout)
+	defer done()
+
 	partition := kmsg.NewProduceRequestTopicPartition()
 	partition.Partition = checkpointPartition
 	partition.Records = tombstoneBatch(barrierKey, time.Now())
@@ -71,7 +79,7 @@ func (l checkpointLog) appendTombstone(ctx context.Context) (int64, error) {
 
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks = -1
-	req.TimeoutMillis = int32(resumeTimeout.Milliseconds())
+	req.TimeoutMillis = int32(barrierTimeout.Milliseconds())
 	req.Topics = append(req.Topics, topic)
 
 	resp, err := l.leader.RetriableRequest(ctx, req)

@@ -62,6 +62,9 @@ type checkpointLog struct {
 
 // locateCheckpoints returns a log whose end the caller must set.
 func locateCheckpoints(ctx context.Context, client *kgo.Client) (checkpointLog, error) {
+	ctx, done := context.WithTimeout(ctx, resumeTimeout)
+	defer done()
+
 	admin := kadm.NewClient(client)
 	start, err := checkpointOffset(admin.ListStartOffsets(ctx, checkpointTopic))
 	if err != nil {

@@ -62,27 +62,57 @@ func (r *commitRoute) reset() {
 // direct reports whether the commit was written once, to the broker that knows the transaction.
 func (r *commitRoute) direct() bool { return r.requests.Load() == 1 && !r.strayed.Load() }
 
-// leaveEpoch follows a confirmed commit that was not direct. It makes sure that the next transaction has
-// a new epoch, and that the commit has taken effect. After an error, Resume must find out the latter.
+var errOtherCheckpoint = errors.New("kafka confirmed the commit, but has another checkpoint")
+
+// afterIndirectCommit ensures that no further transaction has the epoch of a confirmed commit that was
+// not direct. It returns an error if that commit may not have taken effect, which Resume then finds out.
+func (txs *transactions) afterIndirectCommit(ctx context.Context, used producerEpoch) error {
+	cause := txs.leaveEpoch(ctx, used)
+	if cause == nil {
+		return nil
+	}
+
+	err := fmt.Errorf("renew the producer epoch after a resent commit: %v", cause) // not %w, because no event is at fault
+	if txs.route.strayed.Load() || errors.Is(cause, errOtherCheckpoint) {
+		return err
+	}
+
+	txs.fail(err) // the commit counts, but later records must wait for Resume
+	return nil
+}
+
+// leaveEpoch takes a new epoch within the session, so that no record fails, and checks the last checkpoint.
+//
+// If another relay has become the leader since the commit, that fences it, and costs it a restart of its
+// session. This relay then sees a gap in the epochs, and stops producing.
 func (txs *transactions) leaveEpoch(ctx context.Context, used producerEpoch) error {
 	limited, done := context.WithTimeout(ctx, resumeTimeout)
 	defer done()
 
-	if epoch, err := currentEpoch(limited, txs.p.client.Load()); err == nil && epoch != used {
+	client := txs.p.client.Load()
+	if epoch, err := currentEpoch(limited, client); err == nil && epoch != used {
 		return nil // with version 2, the commit itself ends the epoch
 	}
 
-	epoch, value, err := txs.fenceAndRead(ctx)
+	client.Close()
+	if ctx.Err() != nil {
+		return ctx.Err() // run may still be closing the client, whose metrics a new one would register twice
+	}
+
+	epoch, err := txs.fence(limited)
 	if err != nil {
 		return err
 	}
-	if !bytes.Equal(value, txs.encoded) {
-		return errors.New("kafka confirmed it, but has another checkpoint")
-	}
 
-	// Only the session knows whether the relay is still the leader.
+	value, err := txs.p.readCheckpoint(ctx, txs.p.client.Load(), txs.id())
+	if err != nil {
+		return fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
+	}
+	if !bytes.Equal(value, txs.encoded) {
+		return errOtherCheckpoint
+	}
 	if epoch.id != used.id || epoch.number != used.number+1 {
-		return fmt.Errorf("the producer epoch went from %d to %d, so another relay may have taken over", used.number, epoch.number)
+		return fmt.Errorf("the epoch went from %d to %d, so another relay may have taken over", used.number, epoch.number)
 	}
 
 	txs.p.log.Info("kafka producer epoch renewed after a resent commit", "transactional_id", txs.id())

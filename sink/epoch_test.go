@@ -210,11 +210,41 @@ func TestRenewalYieldsToSuccessor(t *testing.T) {
 		return nil, nil, false
 	})
 
-	if err := s.publish(); err == nil || !strings.Contains(err.Error(), "another relay may have taken over") {
-		t.Errorf("the transaction ended with %v", err)
+	if err := s.publish(); err != nil {
+		t.Errorf("the resent commit does not count: %v", err)
 	}
-	if s.publish() == nil {
-		t.Error("the former leader still publishes")
+	if err := s.publish(); err == nil || !strings.Contains(err.Error(), "another relay may have taken over") {
+		t.Errorf("the former leader's next transaction ended with %v", err)
+	}
+	if saved := successor.resume(t, "shard"); saved.Position.XID != 2 {
+		t.Errorf("the checkpoint follows event %d, want 2", saved.Position.XID)
+	}
+}
+
+// Without a new epoch, no transaction follows. The commit counts only if its own coordinator has confirmed it.
+func TestFailedRenewal(t *testing.T) {
+	for name, moved := range map[string]bool{"same coordinator": false, "another coordinator": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startEventStream(t, kversion.V3_9_0())
+			s.k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.InitProducerID}, Err: kerr.UnknownServerError, Count: 1})
+			s.k.fake.ControlKey(kmsg.EndTxn.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+				for moved && s.k.fake.CoordinatorFor("test-shard") == s.k.fake.CurrentNode() {
+					s.k.fake.RehashCoordinators()
+				}
+				return nil, errors.New("connection reset"), true
+			})
+
+			if err := s.publish(); (err != nil) != moved {
+				t.Errorf("the resent commit ended with %v", err)
+			}
+			if err := s.publish(); err == nil || Classify(err) != Session {
+				t.Errorf("the next transaction ended with %v", err)
+			}
+			if saved := s.resume(t, "shard"); saved.Position.XID != 2 {
+				t.Errorf("the checkpoint follows event %d, want 2", saved.Position.XID)
+			}
+		})
 	}
 }
 

@@ -60,9 +60,19 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 	}
 
 	ts.startSession(p.cfg.transactionalID(shard))
-	_, value, err := ts.fenceAndRead(ctx)
-	if err != nil {
+	p.client.Load().Close()
+
+	if _, err := ts.fence(limited); err != nil {
 		return checkpoint.Saved{}, err
+	}
+	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
+		return checkpoint.Saved{}, fmt.Errorf("open the exactly-once checkpoint topic: %w", err)
+	}
+
+	value, err := p.readCheckpoint(ctx, p.client.Load(), ts.id())
+	if err != nil {
+		p.topics.get(checkpointTopic).info.Store(nil) // look it up again: it may have been deleted
+		return checkpoint.Saved{}, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
 	}
 
 	saved, err := parseCheckpoint(ts.id(), value)
@@ -74,33 +84,20 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 	return saved, nil
 }
 
-// fenceAndRead replaces the client with one that has a new epoch, and returns the last committed checkpoint.
-func (txs *transactions) fenceAndRead(ctx context.Context) (epoch producerEpoch, value []byte, err error) {
-	limited, done := context.WithTimeout(ctx, resumeTimeout)
-	defer done()
-
-	p := txs.p
-	p.client.Load().Close()
-	client, err := p.newClient()
+// fence replaces the closed client with one that has a new epoch. Kafka grants that once it has written
+// the markers of the previous epoch.
+func (txs *transactions) fence(ctx context.Context) (producerEpoch, error) {
+	client, err := txs.p.newClient()
 	if err != nil {
-		return epoch, nil, err
+		return producerEpoch{}, err
 	}
-	p.client.Store(client)
+	txs.p.client.Store(client)
 
-	epoch, err = currentEpoch(limited, client) // Kafka answers once it has written the markers of the previous epoch
+	epoch, err := currentEpoch(ctx, client)
 	if err != nil {
-		return epoch, nil, p.producerIDError(txs.id(), err)
+		return epoch, txs.p.producerIDError(txs.id(), err)
 	}
-	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
-		return epoch, nil, fmt.Errorf("open the exactly-once checkpoint topic: %w", err)
-	}
-
-	value, err = p.readCheckpoint(ctx, client, txs.id())
-	if err != nil {
-		p.topics.get(checkpointTopic).info.Store(nil) // look it up again: it may have been deleted
-		return epoch, nil, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
-	}
-	return epoch, value, nil
+	return epoch, nil
 }
 
 // readCheckpoint returns the last committed value of key, or nil if there is none.

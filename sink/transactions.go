@@ -39,7 +39,7 @@ type transactions struct {
 	}
 
 	// busy is a cancelable mutex for the fields below. run holds it during a transaction, and
-	// Resume while it replaces the client.
+	// Resume while it starts a session. Either can replace the client.
 	busy        chan struct{}
 	open        []receipt // records of the current transaction
 	unsent      []*Entry  // those that the client has not received
@@ -393,11 +393,7 @@ func (txs *transactions) commitCheckpoint(ctx context.Context) error {
 	if txs.route.direct() {
 		return nil
 	}
-
-	if err := txs.leaveEpoch(ctx, producerEpoch{id: record.ProducerID, number: record.ProducerEpoch}); err != nil {
-		return fmt.Errorf("verify a resent commit: %v", err) // not %w, because no event is at fault
-	}
-	return nil
+	return txs.afterIndirectCommit(ctx, producerEpoch{id: record.ProducerID, number: record.ProducerEpoch})
 }
 
 // await waits until all records are acknowledged or one has failed.
