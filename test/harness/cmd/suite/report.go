@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -22,8 +23,6 @@ var (
 	outcomeLine = regexp.MustCompile(`(?m)--- (PASS|FAIL|SKIP): (\S+) \(`)
 	// routineLine matches what go test prints about a test that passes.
 	routineLine = regexp.MustCompile(`(?m)^(=== (RUN|PAUSE|CONT) |\s*--- (PASS|SKIP): ).*\n`)
-	// summaryLine matches the lines in which the invariant checkers count their exceptions.
-	summaryLine = regexp.MustCompile(`(?m)^\s*exception .*\n`)
 	// ownerLine names the test to which the following lines belong.
 	ownerLine = regexp.MustCompile(`^=== (?:RUN|CONT|NAME) +(\S+)`)
 )
@@ -66,8 +65,6 @@ func (r *report) add(ended result) {
 		fmt.Fprintf(r.out, "FAIL %v: %v\n%s", ended.job, ended.err, ended.failures())
 	case r.verbose, ended.pkg == nil:
 		fmt.Fprint(r.out, ended.output)
-	default:
-		fmt.Fprint(r.out, strings.Join(summaryLine.FindAllString(ended.output, -1), ""))
 	}
 
 	if r.mu.expected > 0 && time.Since(r.mu.printed) >= progressPeriod {
@@ -178,6 +175,7 @@ func (r *report) finish(omitted []string) error {
 	}
 
 	errs = append(errs, table.Flush(), os.WriteFile(timesPath, []byte("start\twall\tCPU\tjob\n"+times.String()), 0o644))
+	printCostliest(r.out, r.mu.results)
 	for _, what := range omitted {
 		fmt.Fprintln(r.out, "left to make test-all:", what)
 	}
@@ -187,6 +185,21 @@ func (r *report) finish(omitted []string) error {
 		errs = append(errs, fmt.Errorf("only %d of %d jobs have ended", len(r.mu.results), r.mu.expected))
 	}
 	return errors.Join(errs...)
+}
+
+// printCostliest lists the jobs that took the most CPU time, because CI does not keep the file of times.
+func printCostliest(out io.Writer, results []result) {
+	const (
+		listed = 40
+		least  = 15 * time.Second
+	)
+
+	sorted := slices.SortedFunc(slices.Values(results), func(a, b result) int { return cmp.Compare(b.cpu, a.cpu) })
+	for _, r := range sorted[:min(listed, len(sorted))] {
+		if r.cpu >= least {
+			fmt.Fprintf(out, "%5.0f s of CPU: %v\n", r.cpu.Seconds(), r.job)
+		}
+	}
 }
 
 // excerpt returns the first lines of a failure, indented.

@@ -5,6 +5,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestReport(t *testing.T) {
@@ -13,7 +14,7 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	const passing = "=== RUN   TestA\n    a_test.go:1: noise\n--- PASS: TestA (0.00s)\n"
+	const passing = "=== RUN   TestA\n    a_test.go:1: noise\nexception noise: 9 events in 1 scenarios\n--- PASS: TestA (0.00s)\n"
 	exit := errors.New("exit status 1")
 	for name, c := range map[string]struct {
 		output        string
@@ -42,5 +43,18 @@ func TestReport(t *testing.T) {
 		if !strings.Contains(out.String(), c.line) || strings.Contains(out.String(), "noise") {
 			t.Errorf("%s: want %q and no output of a passed test, got:\n%s", name, c.line, out.String())
 		}
+	}
+}
+
+func TestCostliestJobs(t *testing.T) {
+	var results []result
+	for target, seconds := range map[string]time.Duration{"cheap": 1, "costly": 20, "costliest": 300} {
+		results = append(results, result{job: job{selection: selection{target: target}}, cpu: seconds * time.Second})
+	}
+
+	var out strings.Builder
+	printCostliest(&out, results)
+	if want := "  300 s of CPU: costliest\n   20 s of CPU: costly\n"; out.String() != want {
+		t.Errorf("got\n%swant\n%s", &out, want)
 	}
 }
