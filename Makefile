@@ -44,6 +44,9 @@ TARGETS := test-integration test-versions test-long test-chaos test-simulation t
 # Trade memory for less garbage collection in the compiler, the linters and the tests.
 test test-extended $(TARGETS) lint dist release: export GOGC := 400
 
+# Most of the tests' CPU time goes to short sessions of PostgreSQL. With glibc, these settings spare them many page faults.
+test test-extended $(TARGETS): export GLIBC_TUNABLES := glibc.malloc.hugetlb=1:glibc.malloc.top_pad=4194304:glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=268435456
+
 # UP starts the shared servers around a command. SUITE builds and runs the tests of the named targets, and starts
 # PostgreSQL for them. Its file targets.go defines each target, and what CI leaves to make test-all.
 UP    := WALRELAY_BINARY='$(CURDIR)/.cache/walrelay' .cache/up

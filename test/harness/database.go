@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -32,6 +33,10 @@ type Database struct {
 func (s *Server) Database(t testing.TB, with ...string) *Database {
 	t.Helper()
 	db := &Database{Server: s, Name: Name(t)}
+	if s.Major >= 15 {
+		with = append(slices.Clip(with), "STRATEGY file_copy") // the default writes WAL, which all walsenders of the server must read
+	}
+
 	run(t, s.URL("postgres"), "CREATE DATABASE "+pgx.Identifier{db.Name}.Sanitize()+" "+strings.Join(with, " "))
 	t.Cleanup(func() {
 		if s.own != nil && !s.own.Running() {
@@ -174,15 +179,15 @@ func (db *Database) DropRole(t testing.TB, role string) {
 }
 
 func (db *Database) drop(ctx context.Context) error {
-	if err := db.rollBackPrepared(ctx); err != nil {
-		return err
-	}
-
 	conn, err := pgx.Connect(ctx, db.Server.URL("postgres"))
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
+
+	if err := db.rollBackPrepared(ctx, conn); err != nil {
+		return err
+	}
 
 	// Block new sessions first, or a client could reconnect and acquire a slot again.
 	if _, err := conn.Exec(ctx, "ALTER DATABASE "+pgx.Identifier{db.Name}.Sanitize()+" ALLOW_CONNECTIONS false"); err != nil {
@@ -219,14 +224,8 @@ func (db *Database) drop(ctx context.Context) error {
 
 // rollBackPrepared rolls back prepared transactions, which would block DROP DATABASE and slot
 // creation in all other tests.
-func (db *Database) rollBackPrepared(ctx context.Context) error {
-	conn, err := pgx.Connect(ctx, db.URL())
-	if err != nil {
-		return fmt.Errorf("connect: %w", err)
-	}
-	defer conn.Close(context.WithoutCancel(ctx))
-
-	rows, err := conn.Query(ctx, "SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts WHERE database = current_database()")
+func (db *Database) rollBackPrepared(ctx context.Context, admin *pgx.Conn) error {
+	rows, err := admin.Query(ctx, "SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts WHERE database = $1", db.Name)
 	if err != nil {
 		return fmt.Errorf("look for prepared transactions: %w", err)
 	}
@@ -235,6 +234,16 @@ func (db *Database) rollBackPrepared(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("look for prepared transactions: %w", err)
 	}
+	if len(statements) == 0 {
+		return nil
+	}
+
+	conn, err := pgx.Connect(ctx, db.URL())
+	if err != nil {
+		return fmt.Errorf("connect: %w", err)
+	}
+	defer conn.Close(context.WithoutCancel(ctx))
+
 	for _, sql := range statements {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			return fmt.Errorf("%s: %w", sql, err)

@@ -64,7 +64,7 @@ func StartShared(ctx context.Context, major int, progress func(localdev.Progress
 		Note(fmt.Sprintf("tests on PostgreSQL %d", major), err.Error())
 		return nil, ctx.Err()
 	}
-	return StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: Settings(), NoSync: true})
+	return StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: Settings(), NoSync: true, Parent: dataParent()})
 }
 
 // Postgres returns a shared server that runs with fsync=off. Use Fresh to restart the server or to
@@ -92,7 +92,7 @@ func Postgres(t testing.TB, opts ...Option) *Server {
 		}
 
 		var err error
-		server, err = StartPostgres(context.WithoutCancel(ctx), localdev.Options{Binaries: binaries, Settings: settings, NoSync: true})
+		server, err = StartPostgres(context.WithoutCancel(ctx), localdev.Options{Binaries: binaries, Settings: settings, NoSync: true, Parent: dataParent()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -107,7 +107,7 @@ func Fresh(t testing.TB, opts ...Option) *Server {
 	ctx := setUp(t)
 	c := applyOptions(opts)
 	binaries := binariesFor(t, ctx, c.major)
-	server, err := StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: c.settings, NoSync: c.noSync})
+	server, err := StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: c.settings, NoSync: c.noSync, Parent: dataParent()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,6 +26,9 @@ const (
 	// Password is the password that RequirePasswordSQL sets.
 	Password = "correct-horse"
 
+	// verifier is what PostgreSQL stores for Password. Deriving it for each role would cost as much as a new session.
+	verifier = "SCRAM-SHA-256$4096:d2FscmVsYXktaGFybmVzcw==$bj/06qQW2ydcRhxzyeaDP0HY3NSzdMhbo21V2v37OlA=:fB8XVuJ585LnIfQUbTMHXmIQEX4BfhOrdoJKxmxzCjs="
+
 	// HBA is the pg_hba.conf of every server.
 	HBA = `hostssl all +` + PasswordGroup + ` 127.0.0.1/32 scram-sha-256
 host all +` + PasswordGroup + ` 127.0.0.1/32 reject
@@ -67,7 +70,7 @@ func StartPostgres(ctx context.Context, o localdev.Options) (*localdev.Server, e
 // RequirePasswordSQL returns the statements after which a role can connect only through SecureURL.
 func RequirePasswordSQL(role string) string {
 	quoted := pgx.Identifier{role}.Sanitize()
-	return "ALTER ROLE " + quoted + " PASSWORD '" + Password + "'; GRANT " + PasswordGroup + " TO " + quoted
+	return "ALTER ROLE " + quoted + " PASSWORD '" + verifier + "'; GRANT " + PasswordGroup + " TO " + quoted
 }
 
 // SecureURL changes a TCP URL of the harness so that it connects as role, with TLS and Password.
