@@ -165,6 +165,21 @@ func (k *kafka) read(t testing.TB, topic string, n int) map[int32][]*kgo.Record 
 	return got
 }
 
+// awaitLeaders waits until the leaders serve all partitions of a new topic.
+func (k *kafka) awaitLeaders(t testing.TB, topic string) {
+	t.Helper()
+	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(5 * time.Millisecond) {
+		offsets, err := k.admin.ListEndOffsets(t.Context(), topic)
+		err = errors.Join(err, offsets.Error())
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("topic %s never has its leaders: %v", topic, err)
+		}
+	}
+}
+
 // end returns the sum of the topic's end offsets.
 func (k *kafka) end(t testing.TB, topic string) int64 {
 	t.Helper()

@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -27,14 +28,23 @@ func TestTopicIsCreatedOnceWithItsConfig(t *testing.T) {
 		}))
 	}
 
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	defer cancel()
+
 	var all sync.WaitGroup
-	for i, p := range relays {
-		all.Go(func() { p.send(0, topic, fmt.Sprint(i), "v") })
+	for _, p := range relays {
+		all.Go(func() {
+			if err := p.awaitTopic(ctx, topic); err != nil {
+				t.Error(err)
+			}
+		})
 	}
 
 	all.Wait()
+	k.awaitLeaders(t, topic) // a broker that takes seconds to create the partitions would deserve a warning
 	created := 0
-	for _, p := range relays {
+	for i, p := range relays {
+		p.send(0, topic, fmt.Sprint(i), "v")
 		if failed := p.acks.wait(t, 1); len(failed) > 0 {
 			t.Error(failed)
 		}
