@@ -12,6 +12,10 @@ on:
         description: The time limit of each job
         type: number
         required: true
+      keep-builds:
+        description: Whether the jobs may reuse the packages that earlier runs have compiled
+        type: boolean
+        default: false
 
 permissions: {}
 
@@ -33,6 +37,9 @@ jobs:
       options: --privileged --init --shm-size 2g
       volumes:
         - /usr/share/miniconda:/usr/share/miniconda
+    env:
+      GOCACHE: /var/cache/builds/go
+      STATICCHECK_CACHE: /var/cache/builds/staticcheck
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -45,6 +52,13 @@ jobs:
         with:
           path: /go/pkg/mod/cache/download
           key: modules-${{ hashFiles('go.sum') }}
+      # The dependencies take most of the compiler's time, so the cache is renewed only if they change.
+      - name: Cache the compiled packages
+        if: inputs.keep-builds
+        uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        with:
+          path: /var/cache/builds
+          key: builds-${{ matrix.target }}-${{ hashFiles('go.mod', 'go.sum', 'Makefile') }}
       # Each target downloads other servers. The hashed files name their versions. The runner computes the key again
       # after the job, as a user who cannot read all of .cache, so no pattern may search the whole checkout.
       - name: Cache PostgreSQL, Kafka and Maven's other downloads

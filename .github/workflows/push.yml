@@ -14,6 +14,7 @@ jobs:
     uses: ./.github/workflows/make.yml
     with:
       minutes: 60
+      keep-builds: ${{ github.ref_type != 'tag' }} # a release must not depend on what another run has compiled
       targets: >-
         ["test", "lint", "apidiff",
         "test-integration ARGS=-ci", "test-versions ARGS=-ci", "test-long ARGS=-ci", "test-chaos ARGS=-ci", "test-simulation ARGS=-ci",

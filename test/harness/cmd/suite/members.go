@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -31,6 +32,32 @@ func callers(dir, function string) ([]string, error) {
 	return refs.tests([]string{function}), err
 }
 
+// sameWithShort returns the tests in dir that do as much with -short as without. They neither ask for that flag,
+// nor use a package below test, which might.
+func sameWithShort(dir string) ([]string, error) {
+	refs, err := readReferences(dir)
+	if err != nil {
+		return nil, err
+	}
+
+	var asking, helped []string
+	for selector, user := range refs.selectors {
+		if selector.Sel.Name == "Short" {
+			asking = append(asking, user)
+		}
+		if pkg, ok := selector.X.(*ast.Ident); ok && refs.helpers[pkg.Name] {
+			helped = append(helped, user)
+		}
+	}
+	if slices.Contains(refs.tests(asking), "TestMain") {
+		return nil, nil
+	}
+
+	affected := refs.tests(slices.Concat(asking, helped))
+	all := refs.tests(slices.Clone(refs.declared))
+	return slices.DeleteFunc(all, func(test string) bool { return slices.Contains(affected, test) }), nil
+}
+
 func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, error) {
 	refs, err := readReferences(dir)
 	if err != nil || len(refs.users["harness"])+len(refs.users["fixture"]) == 0 {
@@ -48,6 +75,8 @@ func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, 
 
 // references holds what the declarations in a package's test files refer to.
 type references struct {
+	declared  []string
+	helpers   map[string]bool              // the names of the imported packages below test
 	users     map[string][]string          // name to the declarations that refer to it
 	selectors map[*ast.SelectorExpr]string // expression to its declaration
 }
@@ -66,14 +95,27 @@ func (r references) tests(reached []string) []string {
 	return slices.DeleteFunc(slices.Compact(reached), func(name string) bool { return !strings.HasPrefix(name, "Test") })
 }
 
+func (r references) addImport(spec *ast.ImportSpec) {
+	imported := strings.Trim(spec.Path.Value, `"`)
+	if !strings.HasPrefix(imported, "walrelay/test/") {
+		return
+	}
+
+	r.helpers[path.Base(imported)] = true
+	if spec.Name != nil {
+		r.helpers[spec.Name.Name] = true
+	}
+}
+
 func readReferences(dir string) (references, error) {
-	refs := references{users: map[string][]string{}, selectors: map[*ast.SelectorExpr]string{}}
+	refs := references{helpers: map[string]bool{}, users: map[string][]string{}, selectors: map[*ast.SelectorExpr]string{}}
 	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
 	if err != nil {
 		return refs, err
 	}
 
 	scan := func(name string, declaration ast.Node) {
+		refs.declared = append(refs.declared, name)
 		ast.Inspect(declaration, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.Ident:
@@ -93,6 +135,8 @@ func readReferences(dir string) (references, error) {
 
 		ast.Inspect(file, func(n ast.Node) bool {
 			switch n := n.(type) {
+			case *ast.ImportSpec:
+				refs.addImport(n)
 			case *ast.FuncDecl:
 				scan(n.Name.Name, n)
 			case *ast.ValueSpec:

@@ -36,3 +36,23 @@ var cases = []func(*T){helper}`
 		t.Errorf("pinned: got %v, %v", got, err)
 	}
 }
+
+func TestSameWithShort(t *testing.T) {
+	const source = `package p
+import ("walrelay/test/harness"; other "walrelay/test/integration/fixture")
+func TestPlain(t *T)   { strings.Fields("") }
+func TestSmaller(t *T) { size() }
+func TestServer(t *T)  { harness.Postgres(t) }
+func TestRenamed(t *T) { other.New(t) }
+func size() int        { if testing.Short() { return 1 }; return 9 }
+`
+	for main, want := range map[string]string{"harness.Run(m)": "TestPlain", "size()": ""} {
+		dir := t.TempDir()
+		if err := os.WriteFile(filepath.Join(dir, "p_test.go"), []byte(source+"func TestMain(m *M) { "+main+" }"), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := sameWithShort(dir); err != nil || strings.Join(got, " ") != want {
+			t.Errorf("with %s in TestMain: got %v, %v; want %s", main, got, err, want)
+		}
+	}
+}

@@ -77,7 +77,8 @@ type selection struct {
 	pkg             *testPackage
 	race, synctests bool     // how to build it; synctests makes franz-go's mutexes work in virtual time
 	tests           []string // none means all
-	except          []string
+	except          []string // those that another selection names
+	passed          []string // those that make test has run in full
 	flags, environ  []string
 
 	separately  bool // each test runs in its own process
@@ -152,6 +153,7 @@ func (s selection) choose(all []string, wanted *regexp.Regexp) ([]string, error)
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(all), func(name string) bool {
-		return len(s.tests) > 0 && !slices.Contains(s.tests, name) || slices.Contains(s.except, name) || !wanted.MatchString(name)
+		unselected := len(s.tests) > 0 && !slices.Contains(s.tests, name)
+		return unselected || slices.Contains(s.except, name) || slices.Contains(s.passed, name) || !wanted.MatchString(name)
 	}), nil
 }

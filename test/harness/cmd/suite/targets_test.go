@@ -133,6 +133,7 @@ func TestChoose(t *testing.T) {
 	}{
 		{selection{}, "", "TestA TestB TestC"},
 		{selection{except: []string{"TestB"}}, "", "TestA TestC"},
+		{selection{passed: []string{"TestA", "TestOfAnotherSystem"}}, "", "TestB TestC"},
 		{selection{tests: []string{"TestA", "TestB"}}, "B|C", "TestB"},
 	} {
 		if got, err := c.s.choose(all, regexp.MustCompile(c.pattern)); err != nil || strings.Join(got, " ") != c.want {
