@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"walrelay/test/harness"
@@ -90,6 +91,13 @@ func (j job) arguments() []string {
 	return args
 }
 
+// inOwnSession gives a job its own share of the processors. Linux divides them between sessions first (autogroup), and
+// each PostgreSQL backend has one. In a common session, all tests and relays together would weigh as much as one backend.
+func inOwnSession(cmd *exec.Cmd) {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // Ctrl-C no longer reaches its children
+}
+
 func (j job) run(ctx context.Context, servers *serverPool) result {
 	r := result{job: j, began: time.Now()}
 	r.err = r.execute(ctx, servers)
@@ -113,6 +121,10 @@ func (r *result) execute(ctx context.Context, servers *serverPool) error {
 	if r.pkg != nil {
 		cmd.Dir = r.pkg.Dir
 		cmd.Env = append(cmd.Env, "PWD="+cmd.Dir)
+	}
+
+	if !r.background {
+		inOwnSession(cmd)
 	}
 
 	server, err := servers.acquire(ctx, r.major)
