@@ -19,24 +19,27 @@ const (
 	stopLimit = 10 * time.Second
 )
 
-// Three relays survive a broker outage. One is under constant load. The other two must disconnect
-// when their servers shut down, because a walsender waits for its client to confirm everything. A
-// relay that is reading detects the shutdown from the burst of keepalives; one with a full window
-// detects it on its SQL connection.
+// Relays survive crashes of their broker. They share one, because each of its starts is expensive.
+//
+// The first crash is a long outage. Of three at-least-once relays, one is under load. The other two must disconnect
+// when their servers shut down, because a walsender waits for its client to confirm everything. A relay that is
+// reading detects the shutdown from the burst of keepalives; one with a full window detects it on its SQL connection.
+//
+// The exactly-once relays go through every crash, while their transactions are open or committing.
 func TestBrokerOutage(t *testing.T) {
 	t.Parallel()
 	k := harness.OwnKafka(t)
 	reading := newStopping(t, k)
 	full := newStopping(t, k)
-	f := fixture.New(t, fixture.To(k))
-	r := f.Relay(t).Ready(t)
-	load := f.StartLoad(t, oracle.Load{Rows: 3})
-	f.More(t, 300)
+	atLeastOnce := newLoaded(t, fixture.New(t, fixture.To(k)))
+	wal := newLoaded(t, newFixture(t, "wal", fixture.To(k)))
+	polling := newLoaded(t, newFixture(t, "polling", fixture.To(k)))
 
-	k.Kill(t)
+	killUnderLoad(t, k, atLeastOnce, wal, polling)
 	back := time.After(outage)
 	reading.write(t, 50, 50)
 	full.write(t, 40_000, 4000) // the byte limit fills the window before the row limit
+	r := atLeastOnce.relay
 	r.Await(t, "kafka unreachable")
 	if r.Relay.Ready() == nil {
 		t.Error("the relay is ready without a broker")
@@ -46,17 +49,81 @@ func TestBrokerOutage(t *testing.T) {
 	full.restart(t)
 	<-back
 	k.Start(t)
+	atLeastOnce.startLoad(t)
 	r.Await(t, "kafka reachable again")
 
 	r.Ready(t)
-	f.More(t, 300)
-	committed := load.Stop()
-	f.Settled(t)
-	r.Stop(t)
-	v := f.Verify(t, committed)
-	t.Logf("written %d, lost %d, duplicates %d, sessions ended %d", len(committed), len(v.Lost), v.Duplicates, r.Reconnects(t))
+	atLeastOnce.finish(t)
+	v := atLeastOnce.Verify(t, atLeastOnce.committed)
+	t.Logf("written %d, lost %d, duplicates %d, sessions ended %d", len(atLeastOnce.committed), len(v.Lost), v.Duplicates, r.Reconnects(t))
 	reading.verify(t)
 	full.verify(t)
+
+	for range 2 {
+		killUnderLoad(t, k, wal, polling)
+		k.Start(t)
+	}
+	for _, l := range []*loaded{wal, polling} {
+		l.startLoad(t)
+		l.finish(t)
+		verify(t, l.Fixture, l.committed)
+	}
+}
+
+// loaded is a relay that is under load when its broker crashes, and again after the restart.
+type loaded struct {
+	*fixture.Fixture
+	relay     *fixture.Relay
+	load      *fixture.Load
+	committed []oracle.Committed // without the rows of the running load
+}
+
+func newLoaded(t *testing.T, f *fixture.Fixture) *loaded {
+	t.Helper()
+	return &loaded{Fixture: f, relay: f.Relay(t).Ready(t)}
+}
+
+// killUnderLoad kills the broker while all the relays publish, and leaves each with a backlog.
+func killUnderLoad(t *testing.T, k *harness.Cluster, relays ...*loaded) {
+	t.Helper()
+	for _, l := range relays {
+		l.startLoad(t)
+	}
+	for _, l := range relays {
+		l.awaitLoad(t)
+	}
+
+	k.Kill(t)
+	for _, l := range relays {
+		l.stopLoad()
+	}
+	for _, l := range relays {
+		l.committed = append(l.committed, oracle.Load{Writers: 1, Until: 2000, Rows: 50}.Run(t.Context(), t, l.DB, l.Table)...)
+	}
+}
+
+func (l *loaded) startLoad(t *testing.T) {
+	t.Helper()
+	l.load = l.StartLoad(t, oracle.Load{Rows: 3})
+}
+
+// awaitLoad waits until the relay has recovered and publishes the rows of the running load.
+func (l *loaded) awaitLoad(t *testing.T) {
+	t.Helper()
+	if _, err := l.Consumer(t).Events(fixture.Within(t, 2*fixture.Limit), len(l.committed)+200); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (l *loaded) stopLoad() { l.committed = append(l.committed, l.load.Stop()...) }
+
+// finish stops the load and the relay, once all rows are published.
+func (l *loaded) finish(t *testing.T) {
+	t.Helper()
+	l.awaitLoad(t)
+	l.stopLoad()
+	l.Settled(t)
+	l.relay.Stop(t)
 }
 
 // stopping is a relay whose server shuts down during the outage.
@@ -106,6 +173,7 @@ func (s *stopping) restart(t *testing.T) {
 
 func (s *stopping) verify(t *testing.T) {
 	t.Helper()
+	s.Events(t, len(s.committed)) // Settled would count the backlog at each poll
 	s.Settled(t)
 	s.relay.Stop(t)
 	if v := s.Verify(t, s.committed); v.Duplicates > 0 {

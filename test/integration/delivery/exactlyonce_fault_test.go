@@ -5,39 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )
-
-// The broker crashes and restarts while transactions are open or committing.
-func TestBrokerRestarts(t *testing.T) {
-	t.Parallel()
-	k := harness.OwnKafka(t)
-	wal := newFixture(t, "wal", fixture.To(k))
-	polling := newFixture(t, "polling", fixture.To(k))
-	var loads []*fixture.Load
-	var relays []*fixture.Relay
-	for _, f := range []*fixture.Fixture{wal, polling} {
-		relays = append(relays, f.Relay(t).Ready(t))
-		loads = append(loads, f.StartLoad(t, oracle.Load{Rows: 3}))
-	}
-
-	for range 3 {
-		wal.More(t, 200)
-		polling.More(t, 200)
-		k.Kill(t)
-		k.Start(t)
-	}
-
-	for i, f := range []*fixture.Fixture{wal, polling} {
-		f.More(t, 200)
-		committed := loads[i].Stop()
-		f.Settled(t)
-		relays[i].Stop(t)
-		verify(t, f, committed)
-	}
-}
 
 // The slot is dropped under load, and the relay is killed at various points of the switch to
 // polling and back.
