@@ -5,6 +5,7 @@ package delivery
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -41,6 +42,9 @@ func TestTableLockedUnderLoad(t *testing.T) {
 		tries[f.DB.Text(t, `SELECT coalesce((SELECT query_start::text FROM pg_stat_activity
 			WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE '/* walrelay:settle%'), '')`)] = true
 		delete(tries, "")
+		if s.Unsettled == maxUnsettled {
+			time.Sleep(100 * time.Millisecond) // only the attempts to mark remain, and each waits longer than this
+		}
 		return s.Unsettled == maxUnsettled && len(tries) >= 3
 	})
 	if peak := fixture.PeakMemory(b.Pid()); peak > memoryLimit {
@@ -53,8 +57,9 @@ func TestTableLockedUnderLoad(t *testing.T) {
 	}
 
 	unlock()
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", fmt.Sprintf("SELECT count(*) > %d FROM outbox", len(backlog)))
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", fmt.Sprintf("SELECT max(id) > %d FROM outbox", backlog[len(backlog)-1].RowID))
 	all := append(backlog, load.Stop()...)
+	awaitMark(t, f, backlog[len(backlog)-1].RowID)
 	f.Settled(t)
 	b.Stop(t)
 	if v := f.Verify(t, all); v.Duplicates > 0 {

@@ -24,6 +24,7 @@ func TestHugeTransaction(t *testing.T) {
 		f.More(t, seen-len(f.Consumer(t).Records()))
 		f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"' AND active")
 	}
+	awaitMark(t, f, rows)
 	f.Settled(t)
 	b.Stop(t)
 	committed := f.Rows(t)
@@ -33,6 +34,12 @@ func TestHugeTransaction(t *testing.T) {
 	if len(committed) != rows || ended == 0 || v.Duplicates > 0 {
 		t.Errorf("%d rows, of which %d were published twice, and %d sessions ended", len(committed), v.Duplicates, ended)
 	}
+}
+
+// awaitMark waits until a row is marked as published. Unlike Settled, it does not count a large backlog at each poll.
+func awaitMark(t *testing.T, f *fixture.Fixture, id int64) {
+	t.Helper()
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", fmt.Sprint("SELECT published_at IS NOT NULL FROM outbox WHERE id = ", id))
 }
 
 // Rows rolled back to a savepoint are not published; the rest of the transaction is.
