@@ -124,7 +124,7 @@ func TestPauseDoesNotCountKeptRows(t *testing.T) {
 func TestPauseAndResume(t *testing.T) {
 	each(t, func(t *testing.T, f *fixture.Fixture) {
 		r := f.Relay(t).Ready(t)
-		load := f.StartLoad(t, oracle.Load{})
+		load := f.StartLoad(t, oracle.Load{Writers: 2})
 		w := f.Writer(t)
 		f.Events(t, 100)
 		topic := f.Events(t, 1)[0].Topic

@@ -33,7 +33,7 @@ func TestKillNineWithDeadLetters(t *testing.T) {
 		const kills = 10
 		w := f.Writer(t)
 		b := f.Binary(t).Ready(t)
-		load := f.StartLoad(t, oracle.Load{Rows: 3})
+		load := f.StartLoad(t, oracle.Load{Writers: 1, Rows: 3})
 
 		want := []string{"a poison"}
 		for n := range kills {

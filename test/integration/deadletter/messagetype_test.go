@@ -14,21 +14,22 @@ func setTypes(t *testing.T, f *fixture.Fixture, table, from, to string) {
 		return
 	}
 
-	f.DB.Exec(t, "ALTER TABLE "+table+" DROP CONSTRAINT IF EXISTS outbox_headers_check")
-	using := "%[2]s::text::%[3]s"
+	using := "%[1]s::text::%[2]s"
 	if to == "bytea" {
-		using = "convert_to(%[2]s::text, 'UTF8')"
+		using = "convert_to(%[1]s::text, 'UTF8')"
 	} else if from == "bytea" {
-		using = "convert_from(%[2]s, 'UTF8')::%[3]s"
+		using = "convert_from(%[1]s, 'UTF8')::%[2]s"
 	}
 
+	sql := "ALTER TABLE " + table + " DROP CONSTRAINT IF EXISTS outbox_headers_check" // one statement rewrites the table once
 	for _, column := range []string{"payload", "headers", "partition_key"} {
 		typ := to
 		if column == "partition_key" && to == "jsonb" {
 			typ = "text"
 		}
-		f.DB.Exec(t, fmt.Sprintf("ALTER TABLE %[1]s ALTER %[2]s TYPE %[3]s USING "+using, table, column, typ))
+		sql += fmt.Sprintf(", ALTER %[1]s TYPE %[2]s USING "+using, column, typ)
 	}
+	f.DB.Exec(t, sql)
 }
 
 // The dead letter of a message is released with the bytes that the writer sent, whenever the types change.
@@ -66,25 +67,25 @@ func TestMessageKeepsItsBytesAcrossAChangeOfType(t *testing.T) {
 			var want []string
 			const unnormalised, headers = `{"b":"\\",  "a":2}`, `{"traceparent": "a\\b"}`
 			if c.before.outbox == "jsonb" { // outbox_emit would normalise the payload
-				f.DB.Exec(t, `SELECT pg_logical_emit_message(true, 'outbox', '{"event_id": "' || gen_random_uuid() || '", "aggregate_type": "Order",
+				f.DB.Text(t, `SELECT pg_logical_emit_message(true, 'outbox', '{"event_id": "' || gen_random_uuid() || '", "aggregate_type": "Order",
 					"aggregate_id": "1", "event_type": "Created", "payload": `+unnormalised+`, "headers": `+headers+`}')`)
 				want = append(want, "1="+unnormalised+` a\b`)
 			} else {
 				for _, value := range []string{`\x41`, `ü\\b\101`, unnormalised} {
-					f.DB.Exec(t, fmt.Sprintf("SELECT outbox_emit('Order', '1', 'Created', '%[1]s'::text, partition_key => '%[1]s', headers => '%s')", value, headers))
+					f.DB.Text(t, fmt.Sprintf("SELECT outbox_emit('Order', '1', 'Created', '%[1]s'::text, partition_key => '%[1]s', headers => '%s')", value, headers))
 					want = append(want, value+"="+value+` a\b`)
 				}
 			}
 			if c.before.outbox == "bytea" { // outbox_emit takes no binary key, so this imitates its message
 				for _, value := range []string{"a\x00b", "\xff\\"} {
-					f.DB.Exec(t, fmt.Sprintf(`SELECT pg_logical_emit_message(true, 'outbox', '{"":"0 2950 25 25 25 17 17 25 17","event_id":"' || gen_random_uuid() ||
+					f.DB.Text(t, fmt.Sprintf(`SELECT pg_logical_emit_message(true, 'outbox', '{"":"0 2950 25 25 25 17 17 25 17","event_id":"' || gen_random_uuid() ||
 						'","aggregate_type":"Order","aggregate_id":"1","event_type":"Created","payload":"\\x%[1]x",' ||
 						'"headers":null,"topic":null,"partition_key":"\\x%[1]x"}')`, value))
 					want = append(want, value+"="+value)
 				}
 			}
 
-			f.DB.Exec(t, "SELECT outbox_emit('Order', 'edited', 'Created', '1'::text)")
+			f.DB.Text(t, "SELECT outbox_emit('Order', 'edited', 'Created', '1'::text)")
 			want = append(want, "edited=2")
 			await := func() {
 				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, fmt.Sprint(len(want)), "SELECT count(*) FROM outbox_dead_letter")
