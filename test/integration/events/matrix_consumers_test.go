@@ -34,7 +34,7 @@ func (in *installation) checkAudit(records []*kgo.Record) {
 	in.events = in.events[:len(in.events)-1]
 	if in.choice[afterPublish] == "mark" {
 		mark := strings.Replace(in.shape.published, "IS NOT NULL", "= now()", 1)
-		in.f.DB.Exec(in.t, "UPDATE "+in.table+" SET "+mark+" WHERE "+in.shape.idColumn+" = '"+lost.id+"'")
+		in.exec("UPDATE " + in.table + " SET " + mark + " WHERE " + in.shape.idColumn + " = '" + lost.id + "'")
 	}
 	in.mustName(in.audit(1, auditCounts{Published: published + 1, Found: published, Missing: 1}), `"`+lost.id+`"`)
 }
@@ -76,8 +76,8 @@ func (in *installation) checkInbox(records []*kgo.Record) {
 	if code := inboxSQL.Code(t); code != 0 {
 		t.Fatalf("walrelay migrate inbox: exit code %d", code)
 	}
-	in.f.DB.Exec(t, inboxSQL.Log())
-	in.f.DB.Exec(t, "CREATE TABLE applied (n serial, key text, id text)")
+	in.exec(inboxSQL.Log())
+	in.exec("CREATE TABLE applied (n serial, key text, id text)")
 	defer in.startInboxConsumer()()
 	in.awaitSQL("3", "SELECT count(*) FROM applied WHERE key = 'end'")
 

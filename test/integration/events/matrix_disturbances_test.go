@@ -136,11 +136,11 @@ func (in *installation) deadLetter() {
 // A column is added while the relay runs. After a restart it becomes a header, also of the rows that
 // have been waiting since.
 func (in *installation) addColumn() {
-	in.f.DB.Exec(in.t, "ALTER TABLE "+in.table+" ADD urgent boolean")
+	in.exec("ALTER TABLE " + in.table + " ADD urgent boolean")
 	in.write("a", "b")
 	in.awaitDelivery()
 
-	in.f.DB.Exec(in.t, "ALTER TABLE "+in.table+" ALTER urgent SET DEFAULT true")
+	in.exec("ALTER TABLE " + in.table + " ALTER urgent SET DEFAULT true")
 	in.urgentFrom = len(in.events) + 1
 	in.whileTopicWaits(func() {
 		in.relay.Stop(in.t)

@@ -124,7 +124,7 @@ func install(t *testing.T, p plan, register registrar, opts ...fixture.Option) *
 	}
 
 	in.createTable()
-	f.DB.Exec(t, "CREATE SCHEMA bulk; CREATE TABLE bulk.numbers (n int); ALTER DATABASE "+f.DB.Name+" SET logical_decoding_work_mem = '64kB'")
+	in.exec("CREATE SCHEMA bulk; CREATE TABLE bulk.numbers (n int); ALTER DATABASE " + f.DB.Name + " SET logical_decoding_work_mem = '64kB'")
 	if p.has("KAFKA_TOPIC_CONFIG") { // applies only if the relay creates the topic
 		f.Setenv("KAFKA_TOPIC_PARTITIONS", fmt.Sprint(partitions))
 	} else if _, err := kadm.NewClient(in.client).CreateTopic(t.Context(), partitions, 1, nil, in.topic); err != nil {
@@ -143,9 +143,9 @@ func (in *installation) createTable() {
 	s := shapes[in.choice[tableShape]]
 	in.shape = shape{idColumn: in.rename(s.idColumn), published: in.rename(s.published)}
 	schema, _, _ := strings.Cut(in.table, ".")
-	in.f.DB.Exec(in.t, "CREATE SCHEMA IF NOT EXISTS "+schema)
+	in.exec("CREATE SCHEMA IF NOT EXISTS " + schema)
 	if s.columns != "" {
-		in.f.DB.Exec(in.t, in.rename("CREATE TABLE "+in.table+" ("+s.columns+", "+commonColumns+")"))
+		in.exec(in.rename("CREATE TABLE " + in.table + " (" + s.columns + ", " + commonColumns + ")"))
 	}
 }
 
@@ -158,6 +158,12 @@ func (in *installation) setShards(count int) {
 	}
 	in.shards = count
 	in.f.Setenv("RELAY_SHARDS", fmt.Sprint(count))
+}
+
+// exec runs statements on the connection that DB.Text keeps. DB.Exec would connect each time.
+func (in *installation) exec(sql string) {
+	in.t.Helper()
+	in.f.DB.Text(in.t, sql+"; SELECT 1")
 }
 
 // refused stands for any exit code but 0.
@@ -203,11 +209,11 @@ func (in *installation) startProgram(path string) {
 }
 
 // write commits one transaction with an event for each key.
-func (in *installation) write(keys ...string) { in.f.DB.Exec(in.t, in.transaction(keys...)) }
+func (in *installation) write(keys ...string) { in.exec(in.transaction(keys...)) }
 
 // writeLarge is like write, with so much other work that PostgreSQL sends the events before their commit.
 func (in *installation) writeLarge(keys ...string) {
-	in.f.DB.Exec(in.t, strings.TrimSuffix(in.transaction(keys...), "COMMIT")+"INSERT INTO bulk.numbers SELECT generate_series(1, 1000); COMMIT")
+	in.exec(strings.TrimSuffix(in.transaction(keys...), "COMMIT") + "INSERT INTO bulk.numbers SELECT generate_series(1, 1000); COMMIT")
 }
 
 // transaction adds an expected event for each key, and returns the SQL that commits them. UUIDs do not
