@@ -27,16 +27,14 @@ func TestSameRecordOnEveryPath(t *testing.T) {
 		t.Run(fmt.Sprintf("seed %d outbox %d", *seed, n), func(t *testing.T) {
 			t.Parallel()
 			o := createOutbox(t, n)
-			relay := o.start(t, "wal")
 			o.stream(t)
-			o.pauseAndStream(t, relay)
-			o.stop(t, relay)
 
 			for _, path := range []struct {
 				name string
 				test func(*testing.T)
 			}{
-				{"released and polled", o.releaseAndPoll}, {"replayed", o.replay}, {"sampled by doctor", o.doctor}, {"retried", o.retry},
+				{"polled", o.poll}, {"replayed", o.replay}, {"sampled by doctor", o.doctor},
+				{"released after polling", o.releasePolled}, {"released after streaming", o.releaseStreamed}, {"retried", o.retry},
 				{"retried by the last release", o.retryWith(fixture.LatestRelease)},
 				{"retried by a release that expects enum columns", o.retryWith(fixture.LastEnumRelease)},
 				{"audited", o.audit}, {"emitted", o.emit},
@@ -56,7 +54,6 @@ type generatedOutbox struct {
 	program  string // the relay's binary
 	started  time.Time
 	copies   int        // how often the rows have been inserted
-	paused   []int      // the copies that were streamed into the dead-letter table
 	topics   []string   // of the streamed records
 	streamed [][]string // for each row, the description of its streamed record
 }
@@ -71,13 +68,11 @@ func createOutbox(t *testing.T, n int) *generatedOutbox {
 	})
 
 	// These defaults change how PostgreSQL prints values.
-	var defaults string
 	for _, setting := range []string{
 		"timezone = '" + o.zone + "'", "datestyle = German", "intervalstyle = sql_standard", "extra_float_digits = -3", "bytea_output = escape",
 	} {
-		defaults += "ALTER DATABASE " + f.DB.Name + " SET " + setting + "; "
+		f.DB.Exec(t, "ALTER DATABASE "+f.DB.Name+" SET "+setting)
 	}
-	f.DB.Exec(t, defaults)
 
 	for name, value := range o.settings {
 		f.Setenv(name, value)
@@ -92,48 +87,20 @@ func createOutbox(t *testing.T, n int) *generatedOutbox {
 }
 
 func (o *generatedOutbox) stream(t *testing.T) {
+	relay := o.start(t, "wal")
 	for _, r := range o.records(t, o.insert(t, ""), false) {
 		o.streamed = append(o.streamed, o.describe(r))
 		if !slices.Contains(o.topics, r.Topic) {
 			o.topics = append(o.topics, r.Topic)
 		}
 	}
-}
-
-// pauseAndStream leaves the topics paused, with two copies in the dead-letter table. The application deletes the rows
-// of the second, so that their dead letters are written from the WAL.
-func (o *generatedOutbox) pauseAndStream(t *testing.T, relay *fixture.Binary) {
-	o.forTopics(t, "pause")
-	o.paused = []int{o.insert(t, ""), o.insert(t, "DELETE FROM outbox WHERE xmin = pg_current_xact_id()::xid")}
-	o.awaitDeadLetters(t, relay, len(o.paused)*rowsPerPath)
-}
-
-// These paths share a relay and a pause, because the sessions of the relay are most of this test's cost.
-func (o *generatedOutbox) releaseAndPoll(t *testing.T) {
-	relay := o.start(t, "polling")
-	polled := o.insert(t, "")
-	o.awaitDeadLetters(t, relay, (len(o.paused)+1)*rowsPerPath)
-
-	o.forTopics(t, "resume")
-	o.awaitDeadLetters(t, relay, 0)
-	t.Run("released after streaming", func(t *testing.T) {
-		for _, n := range o.paused {
-			o.compare(t, o.records(t, n, false))
-		}
-	})
-	t.Run("released after polling", func(t *testing.T) { o.compare(t, o.records(t, polled, false)) })
-	t.Run("polled", func(t *testing.T) { o.compare(t, o.records(t, o.insert(t, ""), false)) })
 	o.stop(t, relay)
 }
 
-// forTopics runs a command for all topics of the outbox.
-func (o *generatedOutbox) forTopics(t *testing.T, command string) {
-	t.Helper()
-	args := []string{command}
-	for _, topic := range o.topics {
-		args = append(args, "--topic", topic)
-	}
-	o.f.Walrelay(t, 0, args...)
+func (o *generatedOutbox) poll(t *testing.T) {
+	relay := o.start(t, "polling")
+	o.compare(t, o.records(t, o.insert(t, ""), false))
+	o.stop(t, relay)
 }
 
 func (o *generatedOutbox) replay(t *testing.T) {
@@ -150,6 +117,36 @@ func (o *generatedOutbox) doctor(t *testing.T) {
 	if output := strings.Join(strings.Fields(o.f.Walrelay(t, 0, "doctor")), " "); !strings.Contains(output, want) {
 		t.Errorf("doctor does not report that %s", want)
 	}
+}
+
+func (o *generatedOutbox) releasePolled(t *testing.T) { o.release(t, "polling", "") }
+
+// The dead letter of a row that the application has deleted is written from the WAL.
+func (o *generatedOutbox) releaseStreamed(t *testing.T) {
+	o.release(t, "wal", "", "DELETE FROM outbox WHERE xmin = pg_current_xact_id()::xid")
+}
+
+// release inserts the rows once for each statement while their topics are paused, and resumes them.
+func (o *generatedOutbox) release(t *testing.T, mode string, statements ...string) {
+	var topics []string
+	for _, topic := range o.topics {
+		topics = append(topics, "--topic", topic)
+	}
+
+	relay := o.start(t, mode)
+	o.f.Walrelay(t, 0, append([]string{"pause"}, topics...)...)
+	var copies []int
+	for _, sql := range statements {
+		copies = append(copies, o.insert(t, sql))
+	}
+	o.awaitDeadLetters(t, relay, len(copies)*rowsPerPath)
+
+	o.f.Walrelay(t, 0, append([]string{"resume"}, topics...)...)
+	o.awaitDeadLetters(t, relay, 0)
+	for _, n := range copies {
+		o.compare(t, o.records(t, n, false))
+	}
+	o.stop(t, relay)
 }
 
 func (o *generatedOutbox) retry(t *testing.T) {
