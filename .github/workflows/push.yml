@@ -1,4 +1,4 @@
-# Runs the tests of .ci/run in parallel. If they pass for a tag such as v1.2.3, it publishes that release.
+# Runs the tests of .ci/run, and a few more, in parallel. If they pass for a tag such as v1.2.3, it publishes that release.
 name: Push
 
 on: [push, pull_request]

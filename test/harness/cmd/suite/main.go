@@ -25,14 +25,16 @@ const workDir = ".cache/tests"
 
 // options are the flags.
 type options struct {
-	run                     string
-	ci, race, list, verbose bool
+	run                 string
+	ci, oneMachine      bool
+	race, list, verbose bool
 }
 
 func main() {
 	var o options
 	flag.StringVar(&o.run, "run", "", "run only the tests that match this `pattern`, as in go test")
 	flag.BoolVar(&o.ci, "ci", false, "omit the checks that CI leaves to make test-all")
+	flag.BoolVar(&o.oneMachine, "one-machine", false, "with -ci, also omit the checks for which only the parallel jobs on GitHub have time")
 	flag.BoolVar(&o.race, "race", false, "build all tests with the race detector")
 	flag.BoolVar(&o.list, "list", false, "print the selected tests instead of running them")
 	flag.BoolVar(&o.verbose, "v", false, "also print the output of tests that pass")

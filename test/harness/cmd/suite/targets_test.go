@@ -123,6 +123,25 @@ func TestCILeavesAFixedList(t *testing.T) {
 	}
 }
 
+func TestOneMachineLeavesAFixedList(t *testing.T) {
+	p := testPlan(t, options{ci: true})
+	onGitHub := selectAll(t, p)
+	p.oneMachine = true
+	kept := selectAll(t, p)
+
+	var left []string
+	for _, s := range onGitHub {
+		if !slices.ContainsFunc(kept, func(k selection) bool { return k.target == s.target && k.variant == s.variant }) {
+			left = append(left, strings.TrimSpace(s.target+" "+s.variant))
+		}
+	}
+
+	want := []string{"chaos wal,at-least-once", "chaos polling,at-least-once", "debezium", "long", "examples"}
+	if left = slices.Compact(left); !slices.Equal(left, want) {
+		t.Errorf(".ci/run leaves %q, want %q", left, want)
+	}
+}
+
 func TestChoose(t *testing.T) {
 	all := []string{"TestA", "TestB", "TestC"}
 	everything := regexp.MustCompile("")
