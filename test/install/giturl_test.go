@@ -124,5 +124,7 @@ func gitServer(t *testing.T) (environ []string, version string) {
 	})
 
 	// With -trimpath, the build finds the dependencies in the cache that make has filled.
-	return []string{"GIT_CONFIG_GLOBAL=" + config, "GOPRIVATE=git.example.com", "GOFLAGS=-modcacherw -trimpath"}, version
+	// No cache has this version's packages, so spare the compiler their inlining, and the linker its debugging information.
+	const flags = "-modcacherw -trimpath -gcflags=walrelay/...=-l -ldflags=-w"
+	return []string{"GIT_CONFIG_GLOBAL=" + config, "GOPRIVATE=git.example.com", "GOFLAGS=" + flags}, version
 }
