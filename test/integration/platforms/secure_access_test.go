@@ -12,6 +12,10 @@ import (
 
 // testTLS covers the supported certificate configurations.
 func (w *cluster) testTLS(t *testing.T) {
+	t.Parallel()
+	f := w.sharedFixture(t)
+	f.Consumer(t) // outlives the cases
+
 	client := w.ca.Issue(t, "relay", time.Now().Add(time.Hour))
 	pair := []string{"KAFKA_TLS_CERT_FILE=" + client.CertFile, "KAFKA_TLS_KEY_FILE=" + client.KeyFile}
 	for name, c := range map[string]struct {
@@ -25,14 +29,18 @@ func (w *cluster) testTLS(t *testing.T) {
 		"only-the-ca":        {"ELSEWHERE", w.tlsEnv("KAFKA_TLS_VERIFY=ca")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			expectDelivery(t, w.fixture(t, c.listener, c.env))
+			w.configure(t, f, c.listener, c.env)
+			expectDelivery(t, f)
 		})
 	}
 }
 
 // testSASL covers each authentication mechanism.
 func (w *cluster) testSASL(t *testing.T) {
+	t.Parallel()
+	f := w.sharedFixture(t)
+	f.Consumer(t) // outlives the cases
+
 	dir := t.TempDir()
 	secret := inDir(dir, "password")
 	token := inDir(dir, "token")
@@ -52,8 +60,8 @@ func (w *cluster) testSASL(t *testing.T) {
 		"token-file":         mechanism("OAUTHBEARER", "KAFKA_SASL_OAUTH_TOKEN_FILE="+token),
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			log := expectDelivery(t, w.fixture(t, "LOGIN", env))
+			w.configure(t, f, "LOGIN", env)
+			log := expectDelivery(t, f)
 			if strings.Contains(log, `"level":"WARN"`) {
 				t.Errorf("warnings:\n%s", log)
 			}
@@ -61,14 +69,7 @@ func (w *cluster) testSASL(t *testing.T) {
 	}
 
 	t.Run("without-tls", func(t *testing.T) {
-		t.Parallel()
-		env := mechanism("PLAIN", append(user, "KAFKA_TLS=", "KAFKA_TLS_CA_FILE=")...)
-		// Apply env afterwards: SASL without TLS causes a warning, on which fixture.New fails.
-		f := fixture.New(t, fixture.To(w.kafka))
-		for name, value := range env {
-			f.Setenv(name, value)
-		}
-		f.Setenv("KAFKA_BROKERS", w.kafka.Listener(t, "OPEN"))
+		w.configure(t, f, "OPEN", mechanism("PLAIN", append(user, "KAFKA_TLS=", "KAFKA_TLS_CA_FILE=")...))
 		fixture.Contains(t, expectDelivery(t, f), "sends the password over the network in clear text")
 	})
 }
@@ -83,6 +84,8 @@ func (w *cluster) client(secret string) []string {
 
 // Invalid certificates or credentials make the relay exit at its first connection.
 func (w *cluster) testAuthFailures(t *testing.T) {
+	t.Parallel()
+	f := w.sharedFixture(t)
 	untrusted := w.untrustedCA.Issue(t, "relay", time.Now().Add(time.Hour))
 	login := func(mechanism string, more ...string) map[string]string {
 		return w.tlsEnv(append([]string{"KAFKA_SASL_MECHANISM=" + mechanism, "KAFKA_SASL_USERNAME=relay", "KAFKA_SASL_PASSWORD=" + password}, more...)...)
@@ -117,14 +120,16 @@ func (w *cluster) testAuthFailures(t *testing.T) {
 		"token-expired":       {"LOGIN", token("KAFKA_SASL_OAUTH_TOKEN=" + w.issuer.token(-time.Hour, audience)), []string{"issuer, audience and scope"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			expectExit(t, w.fixture(t, c.listener, c.env), c.want...)
+			w.configure(t, f, c.listener, c.env)
+			expectExit(t, f, c.want...)
 		})
 	}
 }
 
 // A TLS or SASL mismatch looks like an outage, so the relay keeps retrying and logs a hint.
 func (w *cluster) testMismatch(t *testing.T) {
+	t.Parallel()
+	f := w.sharedFixture(t)
 	for name, c := range map[string]struct {
 		listener string
 		env      map[string]string
@@ -136,8 +141,8 @@ func (w *cluster) testMismatch(t *testing.T) {
 		"no-login-no-tls":  {"OPEN", nil, "KAFKA_SASL_MECHANISM"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			r := start(t, w.fixture(t, c.listener, c.env))
+			w.configure(t, f, c.listener, c.env)
+			r := start(t, f)
 			await(t, r, "kafka unreachable", `"remedy":"`)
 
 			_, remedy, _ := strings.Cut(r.Log(), `"remedy":"`)
@@ -183,8 +188,8 @@ func (w *cluster) forbiddenTopic(t *testing.T) {
 
 	const more = 5
 	for range more {
-		f.DB.Exec(t, insertSecret)
-		f.DB.Exec(t, insertRow)
+		f.DB.Text(t, insertSecret+" RETURNING id")
+		f.DB.Text(t, insertRow+" RETURNING id")
 	}
 	f.Events(t, 1+more)
 	if _, err := admin.DeleteACLs(ctx, deny); err != nil {

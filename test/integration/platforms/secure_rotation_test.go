@@ -98,8 +98,8 @@ func (w *cluster) renewedToken(t *testing.T) {
 		if time.Now().After(limit) {
 			t.Fatalf("%d tokens were requested", w.issuer.issued.Load()-issued)
 		}
-		f.DB.Exec(t, insertRow)
-		time.Sleep(50 * time.Millisecond) // a light write load
+		f.DB.Text(t, insertRow+" RETURNING id") // Exec would connect each time
+		time.Sleep(100 * time.Millisecond)      // a light write load
 	}
 	f.Events(t, written)
 	f.Settled(t)

@@ -4,6 +4,7 @@
 package platforms
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -40,7 +41,7 @@ type cluster struct {
 }
 
 // The subtests share one broker, which is slow to start. Each has its own database, topics and
-// users.
+// users. The cases of a subtest take turns on its database.
 func TestSecured(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a server: not with -short")
@@ -111,10 +112,10 @@ func TestSecured(t *testing.T) {
 	w.user(t, "relay", password)
 
 	t.Run("cases", func(t *testing.T) { // returns when all parallel subtests have finished
-		w.testTLS(t)
-		w.testSASL(t)
-		w.testAuthFailures(t)
-		w.testMismatch(t)
+		t.Run("tls", w.testTLS)
+		t.Run("sasl", w.testSASL)
+		t.Run("failures", w.testAuthFailures)
+		t.Run("mismatch", w.testMismatch)
 		t.Run("forbidden-topic", w.forbiddenTopic)
 		t.Run("forbidden-transactions", w.forbiddenTransactions)
 		t.Run("rotated-certificate", w.rotatedCertificate)
@@ -144,17 +145,39 @@ func (w *cluster) user(t *testing.T, name, password string) {
 	}
 }
 
-// fixture configures a relay for the given listener, or for the plaintext one if it is "".
+// fixture configures a relay for the given listener.
 func (w *cluster) fixture(t *testing.T, listener string, env map[string]string) *fixture.Fixture {
 	t.Helper()
-	options := []fixture.Option{fixture.To(w.kafka)}
-	if listener != "" {
-		options = append(options, fixture.Set("KAFKA_BROKERS", w.kafka.Listener(t, listener)))
-	}
+	options := []fixture.Option{fixture.To(w.kafka), fixture.Set("KAFKA_BROKERS", w.kafka.Listener(t, listener))}
 	for name, value := range env {
 		options = append(options, fixture.Set(name, value))
 	}
 	return fixture.New(t, options...)
+}
+
+// sharedFixture returns a fixture for cases that run one after another, each of which calls configure.
+func (w *cluster) sharedFixture(t *testing.T) *fixture.Fixture {
+	t.Helper()
+	f := fixture.New(t, fixture.To(w.kafka))
+	f.UseRelayRole(t)
+	return f
+}
+
+// configure applies the settings until the case ends, and waits for the sessions of the previous relay to end.
+// The listener "" is the plaintext one.
+func (w *cluster) configure(t *testing.T, f *fixture.Fixture, listener string, env map[string]string) {
+	t.Helper()
+	f.Setenv("KAFKA_BROKERS", w.kafka.Brokers())
+	if listener != "" {
+		f.Setenv("KAFKA_BROKERS", w.kafka.Listener(t, listener))
+	}
+	for name, value := range env {
+		f.Setenv(name, value)
+		t.Cleanup(func() { f.Setenv(name, "") })
+	}
+
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "f", "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE usename = '"+f.Role()+"') "+
+		"OR EXISTS (SELECT FROM pg_replication_slots WHERE active AND database = current_database())")
 }
 
 // tlsEnv returns settings that trust the broker's CA, plus the given NAME=value pairs.
@@ -171,13 +194,18 @@ func (w *cluster) tlsEnv(more ...string) map[string]string {
 	return env
 }
 
-// expectDelivery runs the relay until it has published two events, stops it and returns its log.
+// expectDelivery runs the relay until it has published two events to a new topic, stops it and returns its log.
 func expectDelivery(t *testing.T, f *fixture.Fixture) string {
 	t.Helper()
 	r := start(t, f).Ready(t)
-	f.DB.Exec(t, insertRow)
-	f.DB.Exec(t, insertRow)
-	f.Events(t, 2)
+	await(t, r, `"msg":"streaming"`)
+
+	before := len(f.Rows(t))
+	for range 2 {
+		f.DB.Text(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) "+
+			"VALUES ('Order', '42', 'Created%d', '{}') RETURNING id", before))
+	}
+	f.Events(t, before+2)
 	f.Settled(t)
 	r.Stop(t)
 	return r.Log()
