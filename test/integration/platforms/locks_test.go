@@ -83,9 +83,12 @@ func TestBacklogOfLockedRows(t *testing.T) {
 }
 
 func backlogWithoutMarks(t *testing.T, graceful bool) {
-	const rows = 50_000
-	most := 16_384
+	const window = 16_384 // maximum rows in flight, as in package replication
+
+	rows := 2*window + 1000 // the relay must store its progress more than once
+	most := window
 	if graceful {
+		rows = window + 1000
 		most = 0
 	}
 

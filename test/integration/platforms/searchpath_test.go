@@ -15,6 +15,7 @@ import (
 	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
 
@@ -176,11 +177,22 @@ const uuids = "00000000-0000-4000-8000-%012d"
 // if pg_catalog is last on the path.
 func TestOverloadsAreNeverCalled(t *testing.T) {
 	t.Parallel()
+	template := harness.Postgres(t).Database(t) // a copy is much cheaper than creating thousands of functions again
+	template.Exec(t, overloadsSQL)
+
+	admin := &harness.Database{Server: template.Server, Name: "postgres"}
+	admin.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM pg_stat_activity WHERE datname = '"+template.Name+"'")
+	copyClauses := " TEMPLATE " + template.Name
+	if template.Server.Major >= 15 {
+		copyClauses += " STRATEGY file_copy" // as in the harness
+	}
+
 	for _, s := range setups {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			f := s.fixture(t)
-			f.DB.Exec(t, overloadsSQL)
+			admin.Exec(t, "DROP DATABASE "+f.DB.Name)
+			admin.Exec(t, "CREATE DATABASE "+f.DB.Name+copyClauses)
 			withPath(f, "public,trap,pg_catalog")
 			succeeds(t, f, "migrate up --functions "+s.migrate)
 

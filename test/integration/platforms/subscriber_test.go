@@ -17,14 +17,14 @@ import (
 // insertOrderSQL takes the place of the fixture's writer, whose own table a subscriber lacks.
 const insertOrderSQL = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}')"
 
-// subscribe creates a database on another server that replicates the given tables of blue, and whose
+// subscribe creates a database on the server that replicates the given tables of blue, and whose
 // relay publishes to the same topics.
-func subscribe(t *testing.T, blue *fixture.Fixture, tables string, opts ...fixture.Option) *fixture.Fixture {
+func subscribe(t *testing.T, server *harness.Server, blue *fixture.Fixture, tables string, opts ...fixture.Option) *fixture.Fixture {
 	t.Helper()
-	green := fixture.New(t, append(opts, fixture.On(harness.Fresh(t)), fixture.Set("ROUTER_SERVICE", blue.Service))...)
+	green := fixture.New(t, append(opts, fixture.On(server), fixture.Set("ROUTER_SERVICE", blue.Service))...)
 	green.DB.Exec(t, "TRUNCATE walrelay_migrations")
 	blue.DB.Exec(t, "CREATE PUBLICATION move FOR "+tables)
-	green.DB.Exec(t, "CREATE SUBSCRIPTION move CONNECTION "+postgres.Literal(blue.DB.URL())+" PUBLICATION move")
+	green.DB.Exec(t, "CREATE SUBSCRIPTION move CONNECTION "+postgres.Literal(blue.DB.URL())+" PUBLICATION move WITH (slot_name = "+blue.DB.Name+"_move)")
 	t.Cleanup(func() { dropSubscription(t, green) })
 	green.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM pg_subscription_rel WHERE srsubstate NOT IN ('s', 'r')")
 	return green
@@ -46,11 +46,15 @@ func dropSubscription(t *testing.T, green *fixture.Fixture) {
 // The steps of docs/operate/failover-and-restore.md publish each event once, with increasing positions.
 func TestBlueGreenCutover(t *testing.T) {
 	t.Parallel()
+	blueServer := harness.Fresh(t, harness.NoSync(), harness.Setting("max_replication_slots", "40"), harness.Setting("max_wal_senders", "40"))
+	greenServer := harness.Fresh(t, harness.NoSync(), harness.Setting("max_replication_slots", "40"), // each subscription has several workers
+		harness.Setting("max_logical_replication_workers", "16"), harness.Setting("max_worker_processes", "24"))
+
 	for value, setting := range map[string]string{"auto": "RELAY_MODE", "polling": "RELAY_MODE", "exactly-once": "RELAY_DELIVERY", "keep": "RELAY_AFTER_PUBLISH"} {
 		t.Run(value, func(t *testing.T) {
 			t.Parallel()
 			option := fixture.Set(setting, value)
-			blue := fixture.New(t, fixture.On(harness.Fresh(t)), option)
+			blue := fixture.New(t, fixture.On(blueServer), option)
 			publish := func(f *fixture.Fixture, total int) {
 				f.DB.Exec(t, insertOrderSQL)
 				blue.Events(t, total)
@@ -58,7 +62,7 @@ func TestBlueGreenCutover(t *testing.T) {
 
 			old := blue.Relay(t).Ready(t)
 			publish(blue, 1)
-			green := subscribe(t, blue, "ALL TABLES", option)
+			green := subscribe(t, greenServer, blue, "ALL TABLES", option)
 			next := green.Relay(t)
 			next.Await(t, "a relay here waits")
 			if got := finding(t, green, "subscriber"); got.Status != "warn" {
@@ -68,8 +72,8 @@ func TestBlueGreenCutover(t *testing.T) {
 			publish(blue, 2)
 			old.Stop(t)
 			end := blue.DB.Text(t, "SELECT pg_current_wal_lsn()")
-			blue.DB.Eventually(fixture.Within(t, fixture.Limit), t,
-				"1", "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'move' AND replay_lsn >= '"+end+"'")
+			blue.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM pg_stat_replication "+
+				"JOIN pg_replication_slots ON active_pid = pid WHERE slot_name = '"+blue.DB.Name+"_move' AND replay_lsn >= '"+end+"'")
 
 			green.DB.Exec(t, "SELECT setval(pg_get_serial_sequence('outbox', 'id'), 2)")
 			if value == "keep" {
@@ -99,7 +103,7 @@ func TestBlueGreenCutover(t *testing.T) {
 func TestSubscriptionWithoutRelayTables(t *testing.T) {
 	t.Parallel()
 	blue := fixture.New(t, fixture.On(harness.Fresh(t)))
-	green := subscribe(t, blue, "TABLE outbox")
+	green := subscribe(t, harness.Fresh(t), blue, "TABLE outbox")
 	green.UseRelayRole(t)
 	r := green.Relay(t).Ready(t)
 	r.Await(t, "every event is published twice")
@@ -131,7 +135,7 @@ func TestReturnToBlue(t *testing.T) {
 			}
 
 			publish(blue, 1)
-			green := subscribe(t, blue, "ALL TABLES", options...)
+			green := subscribe(t, harness.Fresh(t), blue, "ALL TABLES", options...)
 			dropSubscription(t, green)
 
 			green.DB.Exec(t, "CREATE PUBLICATION back FOR ALL TABLES")
