@@ -3,6 +3,7 @@ package upgrades
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
@@ -16,7 +17,7 @@ func testDeadLetters(t *testing.T, released program) {
 		w := f.Writer(t)
 		r := succession{f: f}
 		r.begin(t, released).Ready(t)
-		load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
+		load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 5, Mixed: true, Pause: 80 * time.Millisecond})
 
 		for _, change := range [][2]program{{released, current}, {current, released}} {
 			commit(t, w, "a", "b")

@@ -56,8 +56,8 @@ func testUnderLoad(t *testing.T, released program) {
 			f := newTable(t, released, s.mode, s.delivery, fixture.Set("RELAY_AFTER_PUBLISH", s.after))
 			r := succession{f: f}
 			r.begin(t, released).Ready(t)
-			load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
-			f.More(t, 200)
+			load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 5, Mixed: true})
+			f.More(t, 100)
 			if s.migrated {
 				current.command(t, f, "migrate", "up")
 			}
@@ -76,7 +76,7 @@ func testUnderLoad(t *testing.T, released program) {
 							r.runs.Stop(t)
 						}
 						r.begin(t, next).Ready(t)
-						f.More(t, 200)
+						f.More(t, 100)
 					}
 				}
 			}

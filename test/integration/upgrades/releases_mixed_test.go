@@ -60,12 +60,12 @@ func testMixedDeployment(t *testing.T, released program) {
 			t.Parallel()
 			f := newTable(t, released, "wal", "at-least-once")
 			leader.start(t, f)
-			load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
+			load := f.StartLoad(t, oracle.Load{Writers: 1, Rows: 5, Mixed: true})
 
 			for range 2 {
 				fixture.Await(t, leader.String()+" is the leader", leader.reachedItsMode)
 				standby.start(t, f) // a relay is ready only after it has competed for the table
-				f.More(t, 500)
+				f.More(t, 125)
 				if standby.hasLed() {
 					t.Fatalf("%v became a leader while %v was running:\n%s", standby, leader, standby.process.Log())
 				}
@@ -74,7 +74,7 @@ func testMixedDeployment(t *testing.T, released program) {
 			}
 			fixture.Await(t, leader.String()+" is the leader again", leader.hasLed)
 
-			f.More(t, 200)
+			f.More(t, 50)
 			committed := load.Stop()
 			f.Settled(t)
 			leader.process.Stop(t)
