@@ -59,10 +59,13 @@ func TestBrokerOutage(t *testing.T) {
 	reading.verify(t)
 	full.verify(t)
 
-	for range 2 {
-		killUnderLoad(t, k, wal, polling)
-		k.Start(t)
-	}
+	killUnderLoad(t, k, wal, polling)
+	k.Start(t)
+	wal.More(t, 200) // so that the next crash can meet the catch-up
+	polling.More(t, 200)
+	k.Kill(t)
+	k.Start(t)
+
 	for _, l := range []*loaded{wal, polling} {
 		l.startLoad(t)
 		l.finish(t)

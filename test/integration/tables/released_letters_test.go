@@ -13,10 +13,23 @@ func (o outbox) startProgram(path string) *fixture.Binary {
 	return fixture.Program(o.t, path, o.RelayEnviron(o.t), "run").Ready(o.t)
 }
 
+// eachRelease runs a test with the binaries of the latest release, and of the last one that cannot read saved records.
+func eachRelease(t *testing.T, test func(t *testing.T, released string)) {
+	t.Parallel()
+	for _, commit := range []string{fixture.LatestRelease, fixture.LastUncheckedRelease} {
+		t.Run(commit, func(t *testing.T) {
+			t.Parallel()
+			test(t, fixture.Release(t, commit))
+		})
+	}
+}
+
 // One release stores rows, deleted rows and logical messages, each also as a tombstone, and the other publishes them.
 func TestReleasesReadEachOthersDeadLetters(t *testing.T) {
-	t.Parallel()
-	released := fixture.Release(t, fixture.LatestRelease)
+	eachRelease(t, testReleasesReadEachOthersDeadLetters)
+}
+
+func testReleasesReadEachOthersDeadLetters(t *testing.T, released string) {
 	current := fixture.Build(t)
 	for name, c := range map[string]struct{ writer, reader, column string }{
 		"upgrade":                         {released, current, "payload"},
@@ -52,8 +65,10 @@ func TestReleasesReadEachOthersDeadLetters(t *testing.T) {
 
 // After a rollback, a saved record is still no tombstone, and a supplied payload is used.
 func TestReleaseReadsIncompleteDeadLetters(t *testing.T) {
-	t.Parallel()
-	released := fixture.Release(t, fixture.LatestRelease)
+	eachRelease(t, testReleaseReadsIncompleteDeadLetters)
+}
+
+func testReleaseReadsIncompleteDeadLetters(t *testing.T, released string) {
 	o := newOutbox(t, "wal", serialID)
 	o.pauseAndWrite(insert("a", 1))
 	o.exec(insert("b", 2)+"DELETE FROM outbox", replacePayload)
@@ -77,8 +92,10 @@ func TestReleaseReadsIncompleteDeadLetters(t *testing.T) {
 
 // The deleted row predates only an optional column, so its saved record must not look like an invalid message.
 func TestReleasePublishesCompleteDeadLetterWithRecord(t *testing.T) {
-	t.Parallel()
-	released := fixture.Release(t, fixture.LatestRelease)
+	eachRelease(t, testReleasePublishesCompleteDeadLetterWithRecord)
+}
+
+func testReleasePublishesCompleteDeadLetterWithRecord(t *testing.T, released string) {
 	o := newOutbox(t, "wal", serialID+", note int")
 	o.exec(replacePayload)
 	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")

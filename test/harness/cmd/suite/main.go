@@ -50,7 +50,7 @@ func main() {
 }
 
 func run(o options, names []string) (err error) {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	plan, err := newPlan(ctx, o)
 	if err != nil {
