@@ -28,7 +28,8 @@ type LateRequest struct {
 }
 
 func (a LateRequest) String() string {
-	return fmt.Sprintf("a connection breaks with the next %s request, which arrives just before %s number %d, within %v", a.Key.Name(), a.Before.Name(), a.N, a.For)
+	return fmt.Sprintf("a connection breaks with the next %s request, which arrives just before %s number %d, within %v",
+		a.Key.Name(), a.Before.Name(), a.N, a.For)
 }
 
 // heldRequest is the state of a LateRequest. It is guarded by world.mu.
