@@ -31,6 +31,14 @@ func TestIncidents(t *testing.T) {
 	// The incidents fill the WAL, which would disturb other tests.
 	server := harness.Fresh(t, harness.NoSync(), harness.Setting("max_connections", "400"),
 		harness.Setting("max_replication_slots", "50"), harness.Setting("max_wal_senders", "50"))
+
+	// Once the incidents run, their sessions leave initdb too little of the processors.
+	w.spare = make(chan *harness.Server, ownServers)
+	for range ownServers {
+		w.spare <- harness.Fresh(t, harness.NoSync())
+	}
+	close(w.spare)
+
 	var group sync.WaitGroup
 	var ran atomic.Int64
 	all := incidents()
@@ -62,7 +70,11 @@ func TestIncidents(t *testing.T) {
 	}
 }
 
+// ownServers is the number of incidents that call useOwnServer.
+const ownServers = 5
+
 type world struct {
+	spare      chan *harness.Server
 	prometheus *prometheus
 	queries    map[string]string // see readDashboard
 	covered    sync.Map          // names of queries, and of rules with their severity
@@ -127,6 +139,15 @@ type incident struct {
 	server *harness.Server
 	broker *localdev.Broker
 	relay  *fixture.Binary // the last one that was started
+}
+
+// useOwnServer gives the incident a server that no other one uses.
+func (in *incident) useOwnServer() {
+	in.t.Helper()
+	in.server = <-in.spare
+	if in.server == nil {
+		in.t.Fatal("no server is left: raise ownServers")
+	}
 }
 
 // setUp creates the database and the broker. Each setting is NAME=value.

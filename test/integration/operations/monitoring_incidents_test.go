@@ -121,7 +121,7 @@ func largeOutage(in *incident) {
 
 // walsenderStalls leaves no trace in the table.
 func (m mode) walsenderStalls(in *incident) {
-	in.server = harness.Fresh(in.t, harness.NoSync()) // a suspended process blocks every DROP DATABASE
+	in.useOwnServer() // a suspended process blocks every DROP DATABASE
 	m.deploy(in)
 	pid, err := strconv.Atoi(in.DB.Text(in.t, "SELECT active_pid FROM pg_replication_slots WHERE slot_name = '"+in.Slot+"'"))
 	if err == nil {
@@ -164,7 +164,7 @@ func (m mode) walsenderStalls(in *incident) {
 
 // lockedRow is a transaction that has locked a pending row during a restart, and was forgotten.
 func lockedRow(in *incident) {
-	in.server = harness.Fresh(in.t, harness.NoSync()) // the transaction delays new slots
+	in.useOwnServer() // the transaction delays new slots
 	marking.deploy(in)
 	in.reports(func(s relay.Status) bool { return s.Phase == "streaming" })
 	in.relay.Stop(in.t)
@@ -185,7 +185,7 @@ func lockedRow(in *incident) {
 
 // lateStream keeps the walsender from decoding, as a bulk job on another table does.
 func lateStream(in *incident) {
-	in.server = harness.Fresh(in.t, harness.NoSync()) // the stall delays new slots
+	in.useOwnServer() // the stall delays new slots
 	marking.deploy(in)
 	in.reports(func(s relay.Status) bool { return s.Phase == "streaming" })
 	resume := in.DB.StallWalsenders(in.t)
