@@ -16,7 +16,7 @@ import (
 func TestDeletedRowIsStreamedAfterSessionRestarts(t *testing.T) {
 	const ms, s = time.Millisecond, time.Second
 	fallback := func(more ...Step) []Step {
-		return sorted(append(more, Step{At: 2 * s, Do: FailStream{For: 3 * s}}, Step{At: 3 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1}}))
+		return sorted(append(more, Step{At: 2 * s, Do: FailStream{For: 3500 * ms}}, Step{At: 3 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1}}))
 	}
 
 	deleted := Write{Seed: 2, Rows: 1, Keys: 6, Delete: true}
