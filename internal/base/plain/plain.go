@@ -5,6 +5,7 @@ package plain
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"strings"
@@ -62,17 +63,47 @@ func Password(s string) string {
 	return strings.TrimRight(strings.TrimPrefix(s, byteOrderMark), "\r\n")
 }
 
+// MaxFileSize limits a file that a setting refers to. A bundle of all public CAs has about 220 kB.
+const MaxFileSize = 16 << 20
+
+// ErrTooLarge is the error for a file above MaxFileSize.
+var ErrTooLarge = fmt.Errorf("the file is larger than the limit of %d MiB: check the path", MaxFileSize>>20)
+
+// TooLarge reports whether path is a regular file above MaxFileSize. It does not open the file.
+func TooLarge(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular() && info.Size() > MaxFileSize
+}
+
 // ReadFile reads a text file that a setting refers to. Errors omit the path, because a user may
 // have put the secret itself into the setting.
 func ReadFile(path string) ([]byte, error) {
-	content, err := os.ReadFile(path)
+	if TooLarge(path) {
+		return nil, ErrTooLarge
+	}
+
+	content, err := readAtMost(path, MaxFileSize+1) // a pipe or device has no size
 	if failed, ok := errors.AsType[*fs.PathError](err); ok {
 		err = failed.Err
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the file cannot be read: %w", err)
 	}
+	if len(content) > MaxFileSize {
+		return nil, ErrTooLarge
+	}
+
 	return Text(content), nil
+}
+
+func readAtMost(path string, n int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+
+	return io.ReadAll(io.LimitReader(f, n))
 }
 
 // ReadSecret reads a file that contains only a secret.

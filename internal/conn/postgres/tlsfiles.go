@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/base/pemfile"
+	"walrelay/internal/base/plain"
 )
 
 // hidden is the prefix of a parameter that names a file which pgx must not open. The parameter keeps
@@ -26,13 +27,25 @@ const hidden = "walrelay_"
 // string or a variable names. pgx accepts only standard PEM, and cannot be given a file's content.
 // Files that only a service file or libpq's defaults name are left to pgx.
 func parseConfig(text string) (*pgx.ConnConfig, error) {
-	files := findTLSFiles(text)
-	cfg, err := pgx.ParseConfig(text)
-	if err != nil {
-		cfg, err = files.parseHidden(text)
+	given := parameterValues(text)
+	if file := findFile(given, "servicefile"); usesService(given) && plain.TooLarge(file.path) {
+		return nil, file.tooLargeError()
 	}
+
+	// An oversized password file is an error only if the password has no other source.
+	passfile := findFile(given, "passfile")
+	skipPassfile := plain.TooLarge(passfile.path)
+	if skipPassfile {
+		text = withParameter(text, "passfile", "")
+	}
+
+	files := findTLSFiles(text)
+	cfg, err := files.parse(text)
 	if err != nil {
 		return nil, err
+	}
+	if skipPassfile && cfg.Password == "" {
+		return nil, passfile.tooLargeError()
 	}
 
 	isHidden := func(name string) bool { return strings.HasPrefix(name, hidden+"ssl") }
@@ -47,7 +60,7 @@ func parseConfig(text string) (*pgx.ConnConfig, error) {
 	return cfg, nil
 }
 
-// fileError names an unusable certificate or key file. Unlike pgx's errors, it can be printed.
+// fileError names an unusable file. Unlike pgx's errors, it can be printed.
 type fileError struct{ error }
 
 // asFileError returns err if it is a fileError, and otherwise nil.
@@ -58,23 +71,29 @@ func asFileError(err error) error {
 	return nil
 }
 
-// tlsFile is a path and the parameter or variable that gave it. The path is empty if there is none.
-type tlsFile struct{ source, path string }
+// namedFile is a path and the parameter or variable that gave it. The path is empty if there is none.
+type namedFile struct{ source, path string }
 
-type tlsFiles struct{ root, cert, key tlsFile }
+// findFile returns the file of a parameter, or else of its libpq variable.
+func findFile(given map[string]string, name string) namedFile {
+	overridable := usesService(given) && name != "servicefile" // a service overrides the variables
+	if path, ok := given[name]; ok || overridable {
+		return namedFile{name, cmp.Or(given[hidden+name], path)}
+	}
+
+	variable := "PG" + strings.ToUpper(name)
+	return namedFile{variable, os.Getenv(variable)}
+}
+
+func usesService(given map[string]string) bool {
+	return cmp.Or(given["service"], os.Getenv("PGSERVICE")) != ""
+}
+
+type tlsFiles struct{ root, cert, key namedFile }
 
 func findTLSFiles(text string) tlsFiles {
 	given := parameterValues(text)
-	service := cmp.Or(given["service"], os.Getenv("PGSERVICE")) != "" // its file overrides the variables
-	find := func(name string) tlsFile {
-		variable := "PG" + strings.ToUpper(name)
-		if path, ok := given[name]; ok || service {
-			return tlsFile{name, cmp.Or(given[hidden+name], path)}
-		}
-		return tlsFile{variable, os.Getenv(variable)}
-	}
-
-	files := tlsFiles{find("sslrootcert"), find("sslcert"), find("sslkey")}
+	files := tlsFiles{findFile(given, "sslrootcert"), findFile(given, "sslcert"), findFile(given, "sslkey")}
 	if files.root.path == "system" {
 		files.root.path = ""
 	}
@@ -82,9 +101,22 @@ func findTLSFiles(text string) tlsFiles {
 	return files
 }
 
+// parse lets pgx try the files first, unless one is too large: pgx reads them without a limit.
+func (f tlsFiles) parse(text string) (*pgx.ConnConfig, error) {
+	if plain.TooLarge(f.root.path) || plain.TooLarge(f.cert.path) || plain.TooLarge(f.key.path) {
+		return f.parseHidden(text)
+	}
+
+	cfg, err := pgx.ParseConfig(text)
+	if err != nil {
+		return f.parseHidden(text)
+	}
+	return cfg, nil
+}
+
 // parseHidden parses text without letting pgx open the files.
 func (f tlsFiles) parseHidden(text string) (*pgx.ConnConfig, error) {
-	hide := func(name string, file tlsFile) {
+	hide := func(name string, file namedFile) {
 		text = withParameter(withParameter(text, name, ""), hidden+name, file.path)
 	}
 	if f.root.path != "" {
@@ -191,15 +223,27 @@ func (f tlsFiles) clientCertificate(request *tls.CertificateRequestInfo) (*tls.C
 	return &pair, nil
 }
 
-func (f tlsFile) read() (pemfile.File, error) {
-	setting := "DATABASE_URL parameter " + f.source
+func (f namedFile) isVariable() bool { return strings.HasPrefix(f.source, "PG") }
+
+// setting returns the source as an error message names it.
+func (f namedFile) setting() string {
+	if f.isVariable() {
+		return f.source
+	}
+	return "DATABASE_URL parameter " + f.source
+}
+
+func (f namedFile) tooLargeError() error {
+	return fileError{fmt.Errorf("%s: %w", f.setting(), plain.ErrTooLarge)}
+}
+
+func (f namedFile) read() (pemfile.File, error) {
 	unreadable := "DATABASE_URL cannot be read: " + f.source
-	if strings.HasPrefix(f.source, "PG") {
-		setting = f.source
+	if f.isVariable() {
 		unreadable = f.source + " refers to an unreadable file"
 	}
 
-	file, err := pemfile.Read(setting, f.path)
+	file, err := pemfile.Read(f.setting(), f.path)
 	if cause, ok := errors.AsType[syscall.Errno](err); ok {
 		return file, fmt.Errorf("%s: %w", unreadable, cause)
 	}

@@ -1,8 +1,10 @@
 package postgres
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -101,5 +103,50 @@ func TestWrongTLSFileIsNamed(t *testing.T) {
 		if _, err := ParseURL("postgres://h/shop?" + parameters); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", parameters, err, want)
 		}
+	}
+}
+
+func TestOversizedFileIsNamed(t *testing.T) {
+	c := harness.NewAuthority(t, "tests").Issue(t, "relay", time.Now().Add(time.Hour))
+
+	// pgx would accept this file, so an error shows that it has not read it.
+	large := filepath.Join(t.TempDir(), "large")
+	cert, certErr := os.ReadFile(c.CertFile)
+	key, keyErr := os.ReadFile(c.KeyFile)
+	if err := errors.Join(certErr, keyErr, os.WriteFile(large, append(cert, key...), 0o600), os.Truncate(large, 16<<20+1)); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, tc := range []struct{ text, variable, refused string }{
+		{text: "postgres://h/shop?sslrootcert=" + large, refused: "DATABASE_URL parameter sslrootcert"},
+		{text: "host=h sslkey=" + c.KeyFile + " sslcert=" + large, refused: "DATABASE_URL parameter sslcert"},
+		{text: "host=h sslcert=" + c.CertFile + " sslkey=" + large, refused: "DATABASE_URL parameter sslkey"},
+		{text: "postgres://h/shop?passfile=" + large, refused: "DATABASE_URL parameter passfile"},
+		{text: "service=shop servicefile=" + large, refused: "DATABASE_URL parameter servicefile"},
+		{text: "host=h", variable: "PGSSLROOTCERT", refused: "PGSSLROOTCERT"},
+		{text: "host=h", variable: "PGPASSFILE", refused: "PGPASSFILE"},
+		{text: "service=shop", variable: "PGSERVICEFILE", refused: "PGSERVICEFILE"},
+
+		// These connections do not use the file.
+		{text: "host=/run/postgresql", variable: "PGSSLROOTCERT"},
+		{text: "host=h sslmode=disable", variable: "PGSSLROOTCERT"},
+		{text: "postgres://u:secret@h/shop", variable: "PGPASSFILE"},
+		{text: "host=h passfile=/dev/null", variable: "PGPASSFILE"},
+		{text: "host=h", variable: "PGSERVICEFILE"},
+	} {
+		t.Run(cmp.Or(tc.refused, "unused "+tc.variable), func(t *testing.T) {
+			t.Setenv("PGPASSWORD", "")
+			if tc.variable != "" {
+				t.Setenv(tc.variable, large)
+			}
+
+			_, err := ParseURL(tc.text)
+			if tc.refused == "" && err != nil {
+				t.Errorf("%s: %v", tc.text, err)
+			}
+			if want := tc.refused + ": the file is larger than the limit of 16 MiB"; tc.refused != "" && (err == nil || !strings.HasPrefix(err.Error(), want)) {
+				t.Errorf("%s: got %v, want %q", tc.text, err, want)
+			}
+		})
 	}
 }
