@@ -62,7 +62,7 @@ func (t Table) StreamSuffix() string {
 	return PrefixLabel + t.outbox.MessagePrefix
 }
 
-// removeFenceSQL holds the assignments that undo FenceMessages. docs/operate/upgrading-older.md has them too.
+// removeFenceSQL holds the assignments that undo FenceMessages. UPGRADING.md has them too.
 const removeFenceSQL = "paused_topics = paused_topics - '" + messagesFenceKey + "', snapshot = substring(snapshot from '^[0-9:,]+')"
 
 // CheckMessages refuses settings that would skip the recorded messages, which have no copy outside the slot.

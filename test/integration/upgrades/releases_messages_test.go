@@ -66,7 +66,7 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 
 			for _, next := range []program{released, current} {
 				r.kill(t)
-				if next == fourthRelease { // docs/operate/upgrading-older.md#rollback-with-logical-messages
+				if next == fourthRelease { // UPGRADING.md#rollback-with-logical-messages
 					f.DB.Exec(t, "UPDATE walrelay_state SET paused_topics = paused_topics - '/messages', snapshot = substring(snapshot from '^[0-9:,]+') "+
 						"WHERE shard = "+staterow.Phase)
 				}
