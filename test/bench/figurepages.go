@@ -33,7 +33,14 @@ func (f figures) render(root string) (map[string]string, error) {
 		}
 	}
 
-	blocks["summary"] += "\nMeasured on " + f.Machine + ".\n"
+	// The tables have verified that these medians were measured.
+	blocks["headline"] = fmt.Sprintf("At %d events/s on one machine, the median time from commit to consumer is **%s ms**, "+
+		"[compared with](#compared-with-debezium-and-a-polling-worker)\n%s ms for a tuned Debezium and %s ms for a polling worker.\n",
+		lowRate, f.medianLatency(latencyPart, "walrelay", lowRate),
+		f.medianLatency(latencyPart, "debezium-tuned", lowRate), f.medianLatency(latencyPart, "worker", lowRate))
+	blocks["summary"] += fmt.Sprintf("\nExactly-once raises walrelay's median latency to %s ms, or to %s ms with three replicas.\nMeasured on %s.\n",
+		f.medianLatency(latencyPart, exactlyOnce, lowRate), f.medianLatency(replicatedPart, exactlyOnce, replicatedRate), f.Machine)
+
 	files := map[string]string{filepath.Join(root, chartFile): chart}
 	for _, page := range []string{"README.md", "docs/reference/benchmarks.md"} {
 		path := filepath.Join(root, page)
@@ -66,6 +73,11 @@ func (f figures) of(part, peer string) *peerResult {
 		}
 	}
 	return &peerResult{}
+}
+
+// medianLatency formats a peer's median latency at a rate, in milliseconds.
+func (f figures) medianLatency(part, peer string, rate int) string {
+	return rounded(median(f.of(part, peer).values(fmt.Sprintf("p50 at %d commits/s", rate))))
 }
 
 // shown returns a column's results in a part. If that part has measured the column's alternative too, it returns the

@@ -71,16 +71,13 @@ func figureTables() map[string]figureTable {
 			atRate("The machine's CPU", "%", "machine CPU", nil)(replicatedPart, rate),
 		}
 	}
-	withReplicas := func(title, series string) figureRow {
-		return atRate(title+" with three replicas", "ms", series, lowest)(replicatedPart, replicatedRate)
-	}
+	replicatedMedian := atRate("Median latency with three replicas", "ms", "p50", lowest)(replicatedPart, replicatedRate)
 	longestWait := figureRow{"Longest wait during a bulk job, ms", busyPart, "insert: longest wait", lowest}
 
 	return map[string]figureTable{
 		"summary": {columns: compared, brief: true, ranked: true, rows: []figureRow{
-			p50(latencyPart, lowRate), p99(latencyPart, lowRate), p50(latencyPart, highRate), p99(latencyPart, highRate),
-			withReplicas("Median latency", "p50"), withReplicas("p99 latency", "p99"),
-			catchUp(catchUpPart), memory(catchUpPart), cpu(latencyPart, lowRate), serverCPU(latencyPart, lowRate), catchUpCost(catchUpPart), longestWait,
+			p50(latencyPart, lowRate), p99(latencyPart, lowRate), replicatedMedian,
+			catchUp(catchUpPart), memory(catchUpPart), serverCPU(latencyPart, lowRate), wal(latencyPart, lowRate), longestWait,
 		}},
 		"latency": {columns: compared, ranked: true, rows: []figureRow{
 			p50(latencyPart, lowRate), directP50(latencyPart, lowRate),
