@@ -33,7 +33,8 @@ func migrateCommand() *cobra.Command {
 		Short:       "Create the outbox table and its publication: up, status, print, role, mark, inbox",
 		Annotations: actsOn(eachTable),
 		Long: `Creates the outbox table, its publication, and the relay's state and dead-letter tables. Names follow
-OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. Only "migrate mark" alters an existing outbox.
+OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. Only "migrate mark" adds columns to an existing
+outbox. "migrate up" replaces the check constraint on the headers that an earlier release has created.
 
 Run it as a role with CREATE on the schema and the database. The relay needs fewer privileges: see
 "walrelay migrate role".`,
