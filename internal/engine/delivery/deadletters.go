@@ -100,7 +100,8 @@ func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 		if on {
 			columns = d.Buffer.Columns()
 		}
-		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: cmp.Or(renameAdvice(err, columns), why)}
+		advice := renameAdvice(err, columns)
+		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: cmp.Or(advice, why), mayBeRenamed: advice != ""}
 	}
 	if !on {
 		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: why}

@@ -17,6 +17,8 @@ type PoisonError struct {
 	Err        error
 	HaltReason string // why the row was not dead-lettered; empty if halting is configured
 	Remedy     string // command that discards the event; set by the source's CheckDiscarded
+
+	mayBeRenamed bool // the row lacks a column that identifies it, and HaltReason advises undoing a rename
 }
 
 func (e *PoisonError) Error() string {
@@ -41,6 +43,9 @@ func (e *PoisonError) Error() string {
 	}
 	if e.Remedy == "" {
 		return text
+	}
+	if e.mayBeRenamed {
+		return text + "; or discard the event, but only if no column was renamed: " + e.Remedy
 	}
 
 	return text + "; or discard the event: " + e.Remedy

@@ -31,6 +31,7 @@ func renameAdvice(err error, letters checkpoint.DeadLetterColumns) string {
 	}
 
 	rename := postgres.ShowSQL("ALTER TABLE %s RENAME %s TO %s", shape.Table.SQL(), postgres.Ident(shape.Column), postgres.Ident(former))
-	return fmt.Sprintf("the row predates a migration, and cannot be identified; if column %q was renamed, undo that until the slot has caught up:%sand set %s=%s",
+	return fmt.Sprintf("the row predates a migration, and cannot be identified; if column %q was renamed, undo that until the slot has caught up:%s"+
+		"and set %s=%s (a later row can need the new name again)",
 		shape.Column, rename, shape.Variable, former)
 }
