@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -45,5 +46,18 @@ func TestLastError(t *testing.T) {
 				t.Errorf("the last error is %q, want %q", got, c.want)
 			}
 		})
+	}
+}
+
+// The recovery from a dropped column polls for a while, and needs the slot afterwards.
+func TestUnreadSlotIsNotDroppedUnconditionally(t *testing.T) {
+	got := unreadSlotToDo("walrelay", false)
+	if !strings.HasSuffix(got.Text, "drop it unless the relay polls only temporarily") || got.Command != "walrelay slot drop" {
+		t.Errorf("the advice is %q", got)
+	}
+
+	got = unreadSlotToDo("walrelay", true)
+	if strings.Contains(got.Text+got.Command, "drop") {
+		t.Errorf("the advice for the only copy of events is %q", got)
 	}
 }

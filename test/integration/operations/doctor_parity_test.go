@@ -137,6 +137,7 @@ func TestDoctorReportsALeftoverSlot(t *testing.T) {
 	f.Relay(t).Ready(t).Stop(t)
 	f.Setenv("RELAY_MODE", "polling")
 	expectFinding(t, f, "warn", "slot", "walrelay slot drop")
+	expectFinding(t, f, "warn", "slot", "unless the relay polls only temporarily")
 }
 
 // The manual has doctor check the new settings while the relay with keep still runs.

@@ -34,9 +34,8 @@ func (d *database) checkLeftoverSlot(ctx context.Context) {
 		d.warn(check, unread, do(slot.UnreadAdvice))
 	case s.PID != 0:
 		d.warn(check, fmt.Sprintf("%q is in use by pid %d, and will retain WAL once every relay polls", s.Name, s.PID),
-			do("run walrelay slot drop after the last streaming relay has stopped"))
+			do("unless the relays will poll only temporarily, run walrelay slot drop after the last streaming relay has stopped"))
 	default:
-		d.warn(check, fmt.Sprintf("%q retains %s of WAL, and RELAY_MODE=polling never advances it", s.Name, size.About(s.RetainedBytes)),
-			shell("walrelay slot drop"))
+		d.warn(check, unread+"; drop it unless the relay polls only temporarily", shell("walrelay slot drop"))
 	}
 }
