@@ -20,7 +20,7 @@ import (
 	"walrelay/internal/app/config"
 )
 
-// auditHeapLimit keeps the process, including its code and stacks, within 64 MiB.
+// auditHeapLimit keeps the process, including its code and stacks, within about 80 MiB.
 const auditHeapLimit = 38 << 20
 
 // auditOutput holds the flags that affect only how the result is reported.

@@ -138,7 +138,7 @@ func (s *soak) patroniHealthy(ctx context.Context) error {
 	return err
 }
 
-// declareSlot makes a slot permanent, as docs/operate/failover-and-restore.md describes.
+// declareSlot makes a slot permanent, as docs/operate/failover.md describes.
 func (s *soak) declareSlot(name string) {
 	s.must(s.await("Patroni has created slot "+name, func(ctx context.Context) error {
 		_, err := request(ctx, http.MethodPatch, s.nodes[0].API+"/config",

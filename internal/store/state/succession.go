@@ -70,6 +70,7 @@ func SelectionOf(o *table.Outbox, info table.Info) (s Selection) {
 
 // CheckOwnMarks refuses settings that make rows pending which a relay has marked in the column that walrelay migrate mark
 // has added. With the last leader's Selection, such a row is one that an operator has reset to send it again.
+// It checks nothing with RELAY_AFTER_PUBLISH=keep.
 func (t Table) CheckOwnMarks(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	if len(t.outbox.IgnoredMarks(info)) == 0 {
 		return nil

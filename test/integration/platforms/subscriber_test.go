@@ -43,7 +43,7 @@ func dropSubscription(t *testing.T, green *fixture.Fixture) {
 	}
 }
 
-// The steps of docs/operate/failover-and-restore.md publish each event once, with increasing positions.
+// The steps of docs/operate/moving.md publish each event once, with increasing positions.
 func TestBlueGreenCutover(t *testing.T) {
 	t.Parallel()
 	blueServer := harness.Fresh(t, harness.NoSync(), harness.Setting("max_replication_slots", "40"), harness.Setting("max_wal_senders", "40"))
