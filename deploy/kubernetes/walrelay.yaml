@@ -70,15 +70,16 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
+        fsGroup: 65532
+        runAsGroup: 65532
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532 # grants read access to the secrets
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       volumes:
         - name: secrets
           projected:
-            defaultMode: 0440
+            defaultMode: 0440 # readable through fsGroup
             sources:
               - secret:
                   name: "walrelay"

@@ -58,6 +58,10 @@ func TestChartValidatesValues(t *testing.T) {
 		"secrets.KAFKA_TLS_CA.name=ca":             "key",
 		"env.RELAY_MEMORY_LIMIT=1GiB":              "set memoryMiB",
 		"pipelines.shop.env.RELAY_SHARDS=2":        "set shards",
+		`podLabels.app\.kubernetes\.io/name=shop`:  "remove it and set fullnameOverride",
+		"podLabels.version=1":                      "version",
+		"fullnameOverride=Relay":                   "fullnameOverride",
+		"fullnameOverride=" + platformName + "0":   "fullnameOverride",
 	} {
 		_, err := run(t, "", "helm", "template", "walrelay", chart, "-f", exampleValues, "--set", set)
 		if _, message, _ := strings.Cut(fmt.Sprint(err), "\n"); !strings.Contains(message, want) {
@@ -211,7 +215,8 @@ func TestAPIServerAcceptsChart(t *testing.T) {
 
 	plain := read(t, kubernetes)
 	all := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)
-	eventually(t, func() error { return validate(plain + all) }) // CRDs take effect asynchronously
+	platform := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures, "-f", platformValues)
+	eventually(t, func() error { return validate(plain + all + platform) }) // CRDs take effect asynchronously
 	if validate(strings.Replace(plain, "replicas:", "replica:", 1)) == nil || validate(strings.Replace(plain, "drop: [ALL]", "", 1)) == nil {
 		t.Error("the server accepts an unknown field, or a pod that violates the restricted profile")
 	}

@@ -3,6 +3,10 @@
 image: ""
 imagePullSecrets: []
 
+# The name of the objects, and the label app.kubernetes.io/name by which they select the pods. The default is
+# the release's name. A parent chart can also set "enabled", which only its own condition reads.
+fullnameOverride: ""
+
 # Replicas share the pipelines and shards. Those with nothing to publish are standbys.
 replicas: 2
 
@@ -89,3 +93,15 @@ podAnnotations: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
+
+# The next three also apply to the migration's pod.
+podLabels: {}
+priorityClassName: ""
+
+# Fields that replace or extend these defaults: runAsNonRoot, the seccompProfile RuntimeDefault, and 65532 as
+# runAsUser, runAsGroup and fsGroup. Remove fsGroup only if the cluster assigns one, or the secrets are unreadable.
+# "" or null removes a field. Prefer "": Helm can lose a null with --reuse-values or in a parent chart's values.yaml.
+podSecurityContext: {}
+
+# These replace the default, which prefers different nodes. A constraint without a labelSelector selects the relay's pods.
+topologySpreadConstraints: []

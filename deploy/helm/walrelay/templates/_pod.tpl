@@ -1,32 +1,58 @@
+{{- define "walrelay.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end -}}
+
 {{- define "walrelay.labels" -}}
-{app.kubernetes.io/name: {{ quote .Release.Name }}}
+{app.kubernetes.io/name: {{ include "walrelay.name" . | quote }}}
 {{- end -}}
 
 {{- define "walrelay.metadata" -}}
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ include "walrelay.name" . | quote }}
   labels: {{ include "walrelay.labels" . }}
+{{- end -}}
+
+{{/* Takes values and name. */}}
+{{- define "walrelay.podLabels" -}}
+{{- $labels := .values.podLabels | default dict -}}
+{{- if hasKey $labels "app.kubernetes.io/name" -}}
+  {{- fail "podLabels: the chart selects its pods by app.kubernetes.io/name: remove it and set fullnameOverride" -}}
+{{- end -}}
+{app.kubernetes.io/name: {{ quote .name }}
+{{- range $label, $value := $labels }}{{ if kindIs "string" $value }}, {{ toJson $label }}: {{ toJson $value }}{{ end }}{{ end }}}
+{{- end -}}
+
+{{/*
+Takes values. The defaults are here, because helm upgrade --reuse-values ignores a new chart's values.yaml.
+"" removes a field as null does, because Helm does not always pass a null on to the templates.
+*/}}
+{{- define "walrelay.podSecurityContext" -}}
+{{- $context := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- range $field, $value := .podSecurityContext -}}
+  {{- if has $value (list nil "") -}}
+    {{- $_ := unset $context $field -}}
+  {{- else -}}
+    {{- $_ := set $context $field $value -}}
+  {{- end -}}
+{{- end -}}
+{{- toYaml $context -}}
 {{- end -}}
 
 {{/* Pod fields common to the relay and the migration. Takes values and secrets. */}}
 {{- define "walrelay.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
-{{- range $field, $value := pick .values "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+{{- range $field, $value := pick .values "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
 {{- with $value }}
 {{ $field }}: {{ toJson . }}
 {{- end }}
 {{- end }}
 securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532 # grants read access to the secrets
-  seccompProfile: {type: RuntimeDefault}
+  {{- include "walrelay.podSecurityContext" .values | nindent 2 }}
 volumes:
   - name: secrets
     projected:
-      defaultMode: 0440
+      defaultMode: 0440 # readable through fsGroup
       sources:
         {{- range $variable, $secret := .secrets }}
         - secret:

@@ -12,7 +12,7 @@ spec:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
   template:
     metadata:
-      labels: {{ include "walrelay.labels" . }}
+      labels: {{ include "walrelay.podLabels" (dict "values" .Values "name" (include "walrelay.name" .)) }}
       {{- with .Values.podAnnotations }}
       annotations:
         {{- toYaml . | nindent 8 }}
@@ -21,11 +21,16 @@ spec:
       {{- include "walrelay.pod" (dict "values" .Values "secrets" $secrets) | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       topologySpreadConstraints:
+        {{- $selector := dict "matchLabels" (include "walrelay.labels" . | fromYaml) }}
+        {{- range .Values.topologySpreadConstraints }}
+        - {{ set (deepCopy .) "labelSelector" (.labelSelector | default $selector) | toJson }}
+        {{- else }}
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{ include "walrelay.labels" . }}
+        {{- end }}
       {{- if .Values.sidecars }}
       initContainers:
         {{- include "walrelay.sidecars" . | trim | nindent 8 }}

@@ -1,9 +1,10 @@
 {{- if .Values.migration.enabled }}
+{{- $name := print (include "walrelay.name" .) "-migrate" -}}
 {{- $secrets := mergeOverwrite (include "walrelay.secrets" . | fromJson) .Values.migration.secrets -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .Release.Name }}-migrate
+  name: {{ quote $name }}
   labels: {{ include "walrelay.labels" . }}
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
@@ -17,7 +18,7 @@ spec:
   template:
     metadata:
       # Not the relay's label, which the Service and the PodDisruptionBudget select.
-      labels: {app.kubernetes.io/name: {{ .Release.Name }}-migrate}
+      labels: {{ include "walrelay.podLabels" (dict "values" .Values "name" $name) }}
     spec:
       {{- include "walrelay.pod" (dict "values" .Values "secrets" $secrets) | nindent 6 }}
       restartPolicy: Never

@@ -2,7 +2,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ include "walrelay.name" . | quote }}
   labels: {{ merge (include "walrelay.labels" . | fromYaml) .Values.prometheusRule.labels | toJson }}
 spec:
   {{- $runbook := .Values.prometheusRule.runbookURL | default "docs/operate/runbook.md" }}

@@ -2,7 +2,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ quote .Release.Name }}
+  name: {{ include "walrelay.name" . | quote }}
   labels: {{ merge (include "walrelay.labels" . | fromYaml) .Values.serviceMonitor.labels | toJson }}
 spec:
   selector:
@@ -12,5 +12,5 @@ spec:
       interval: {{ .Values.serviceMonitor.interval }}
       # The alerts group by job, which must differ between releases with the same name.
       relabelings:
-        - {action: replace, targetLabel: job, replacement: {{ .Release.Namespace }}/{{ .Release.Name }}}
+        - {action: replace, targetLabel: job, replacement: {{ .Release.Namespace }}/{{ include "walrelay.name" . }}}
 {{- end }}
