@@ -180,7 +180,7 @@ var (
 		"(RDS and Aurora: rds.logical_replication = 1 in the parameter group; " +
 		"Cloud SQL: the flag cloudsql.logical_decoding = on; Azure: the server parameter wal_level)"
 	WALKeepSizeAdvice = ShowSQL("ALTER SYSTEM SET max_slot_wal_keep_size = '12GB'; SELECT pg_reload_conf()") +
-		"(RDS and Aurora: in the parameter group; Cloud SQL: as a flag; CloudNativePG: in postgresql.parameters)"
+		"(RDS and Aurora: 12288 in the parameter group; Cloud SQL: as a flag; CloudNativePG: in postgresql.parameters)"
 )
 
 // SupportsLogicalDecoding reports whether the server can create a logical slot. With

@@ -134,7 +134,7 @@ func (c *deployment) atProvider(t *testing.T) {
 
 	c.restart(t)
 	bad, out := c.runDoctor(t, nil)
-	fixes := []string{`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 12GB in the parameter group"}
+	fixes := []string{`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 12288 in the parameter group"}
 	if c.server.Major < 19 { // later versions stream with wal_level=replica
 		fixes = append(fixes, "do    set rds.logical_replication = 1 in the parameter group")
 	}

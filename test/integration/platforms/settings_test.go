@@ -109,6 +109,7 @@ func TestNoLimitOfRetainedWAL(t *testing.T) {
 	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync(), harness.Setting("max_slot_wal_keep_size", "-1"))))
 	r := f.Relay(t)
 	r.Await(t, "max_slot_wal_keep_size = '12GB'")
+	r.Await(t, "RDS and Aurora: 12288 in the parameter group")
 
 	f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
 	r.Await(t, "session ended")

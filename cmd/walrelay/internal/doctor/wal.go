@@ -144,7 +144,11 @@ func (d *database) checkWALLimit(r capacity) {
 	case d.provider == azure:
 		d.ok(check, "%s cannot be set on Azure, which drops inactive slots when the disk is nearly full", name)
 	default:
-		d.warn(check, name+" is not set: if no relay is running, the slot retains WAL until the server's disk is full", d.provider.setting(name, "12GB", false)...)
+		limit := "12GB"
+		if d.provider == rds || d.provider == aurora {
+			limit = "12288" // a parameter group takes megabytes, without a unit
+		}
+		d.warn(check, name+" is not set: if no relay is running, the slot retains WAL until the server's disk is full", d.provider.setting(name, limit, false)...)
 		d.todo(check, name+" is not set, so nothing limits the slot's WAL while no relay runs", do("set it to what the disk can spare"))
 	}
 }
