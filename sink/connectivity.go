@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,6 +37,7 @@ type connectivity struct {
 		sync.Mutex
 		open         map[net.Conn]int32  // node id by connection; negative for a bootstrap address
 		lastResponse map[int32]time.Time // by node id
+		dialed       map[string]bool     // addresses that have accepted a connection, or were logged as unreachable
 		state        connectionState
 		since        time.Time
 		err          error // the last failure; nil unless state is unreachable
@@ -57,6 +59,7 @@ func newConnectivity(cfg *Config, log *slog.Logger) *connectivity {
 	c := &connectivity{cfg: cfg, log: log, fatal: make(chan error, 1)}
 	c.mu.open = make(map[net.Conn]int32)
 	c.mu.lastResponse = make(map[int32]time.Time)
+	c.mu.dialed = make(map[string]bool)
 	return c
 }
 
@@ -114,13 +117,33 @@ func (c *connectivity) hintLocked(err error) string {
 func (c *connectivity) OnBrokerConnect(meta kgo.BrokerMetadata, _ time.Duration, conn net.Conn, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	address := net.JoinHostPort(meta.Host, fmt.Sprint(meta.Port))
 	if err == nil {
 		c.mu.open[conn] = meta.NodeID
+		c.mu.dialed[address] = true
 		return
 	}
-	if !c.aliveLocked(meta.NodeID, time.Now()) {
-		c.downLocked(err, net.JoinHostPort(meta.Host, fmt.Sprint(meta.Port)))
+
+	// An address that has worked before, or that the user has configured, indicates an outage instead.
+	onlyAdvertised := meta.NodeID >= 0 && !slices.Contains(c.cfg.Brokers, address)
+	if onlyAdvertised && !c.mu.dialed[address] && isDialError(err) {
+		c.mu.dialed[address] = true
+		c.log.Warn("a kafka broker is unreachable at its advertised address", "broker", kgo.NodeName(meta.NodeID), "address", address,
+			"error", err, "remedy", advertisedHint)
 	}
+
+	if !c.aliveLocked(meta.NodeID, time.Now()) {
+		c.downLocked(err, address)
+	}
+}
+
+const advertisedHint = "start the broker, or set its advertised.listeners to an address that the relay can reach"
+
+// isDialError reports whether err is a failure to resolve an address or to connect to it.
+func isDialError(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "dial" && !errors.Is(err, context.Canceled)
 }
 
 // livenessWindow is how long a response counts as proof that its node is alive.

@@ -1,10 +1,14 @@
 package sink
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"net"
+	"strings"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -45,5 +49,50 @@ func TestIdleConnectionDoesNotImplyReachable(t *testing.T) {
 	r.OnBrokerConnect(node, 0, nil, refused)
 	if !r.connected() {
 		t.Error("unreachable because of one node of two")
+	}
+}
+
+func TestUnreachableAdvertisedAddressIsNamed(t *testing.T) {
+	for _, topic := range []string{"existing", "new"} {
+		synctest.Test(t, func(t *testing.T) {
+			k, _ := startVirtualFake(t)
+			k.create(t, "existing", 1, nil)
+			advertised := k.brokers[0]
+			dial := k.client.OptValue(kgo.Dialer).(dialFunc)
+			dialer := kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+				if address == advertised {
+					return nil, &net.OpError{Op: "dial", Net: network, Err: syscall.ECONNREFUSED}
+				}
+				return dial(ctx, network, advertised)
+			})
+
+			p := start(t, k, func(c *Config) { c.Brokers = []string{"bootstrap.invalid:9092"} }, dialer)
+			p.mustQueue(0, topic, "k", "v")
+			time.Sleep(time.Minute)
+
+			log := p.log.String()
+			if p.log.count("a kafka broker is unreachable at its advertised address") != 1 || !strings.Contains(log, "address="+advertised) {
+				t.Errorf("%s topic: want one warning with the advertised address", topic)
+			}
+			if strings.Contains(log, "controllers") {
+				t.Errorf("%s topic: the log blames the controllers", topic)
+			}
+		})
+	}
+}
+
+func TestOutageIsNotBlamedOnTheAdvertisedAddress(t *testing.T) {
+	log := &logBuffer{}
+	c := newConnectivity(&Config{Brokers: []string{"kafka:9092"}}, slog.New(slog.NewTextHandler(log, nil)))
+	refused := &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+	used := kgo.BrokerMetadata{NodeID: 1, Host: "kafka-1", Port: 9092}
+
+	c.OnBrokerConnect(used, 0, new(net.TCPConn), nil)
+	c.OnBrokerConnect(used, 0, nil, refused)
+	c.OnBrokerConnect(kgo.BrokerMetadata{NodeID: -1 << 31, Host: "kafka", Port: 9092}, 0, nil, refused)
+	c.OnBrokerConnect(kgo.BrokerMetadata{NodeID: 2, Host: "kafka", Port: 9092}, 0, nil, refused)
+	c.OnBrokerConnect(kgo.BrokerMetadata{NodeID: 3, Host: "kafka-3", Port: 9092}, 0, nil, &net.OpError{Op: "dial", Err: context.Canceled})
+	if strings.Contains(log.String(), "advertised") {
+		t.Error(log)
 	}
 }

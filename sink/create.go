@@ -117,7 +117,12 @@ func (ts *topics) retryCreate(t *topic, err error, took time.Duration) {
 		reason = kafka.Message
 	}
 
-	err = fmt.Errorf("create topic: %w: check that Kafka's controllers are available", err)
+	hint := "check that Kafka's controllers are available"
+	if isDialError(err) {
+		hint = advertisedHint
+	}
+
+	err = fmt.Errorf("create topic: %w: %s", err, hint)
 	ts.p.failures.record(Refusal{Reason: reason, Topic: t.name, Text: err.Error()})
 	ts.notReady(t, err)
 	t.due = t.due.Add(min(took, maxCreatePause))
