@@ -82,11 +82,15 @@ func backoff(failures int) time.Duration {
 // unclean leader election or a disk failure. kgo continues in order under a new epoch. The producer
 // cannot recover the lost records.
 //
-// kgo.ProducerOnDataLossDetected omits the error, and also fires for INVALID_PRODUCER_EPOCH. That only
-// means that the batch was sent under an epoch which kgo has since replaced.
+// kgo.ProducerOnDataLossDetected omits the error, and also fires for two that are no sign of a loss.
+// INVALID_PRODUCER_EPOCH means that the batch was sent under an epoch which kgo has since replaced. For
+// INVALID_PRODUCER_ID_MAPPING, see replaceForgottenID.
 func (p *Producer) onClientLog(msg string, keyvals []any) {
 	p.mode.onClientLog(msg, keyvals)
-	if !strings.HasSuffix(msg, logSequenceResetSuffix) || errors.Is(logValue[error](keyvals, "err"), kerr.InvalidProducerEpoch) {
+	if !strings.HasSuffix(msg, logSequenceResetSuffix) {
+		return
+	}
+	if err := logValue[error](keyvals, "err"); errors.Is(err, kerr.InvalidProducerEpoch) || errors.Is(err, kerr.InvalidProducerIDMapping) {
 		return
 	}
 

@@ -165,6 +165,8 @@ func retriableHint(reason string) string {
 		return "check the broker's disk and log"
 	case kerr.ThrottlingQuotaExceeded.Message:
 		return "raise the quota of the relay's user"
+	case kerr.InvalidProducerIDMapping.Message:
+		return "wait: the relay gets a new producer id if the error persists"
 	}
 	return `check the topic's leader: kafka-topics.sh --bootstrap-server "$KAFKA_BROKERS" --describe`
 }

@@ -231,7 +231,7 @@ func TestOverdueRequestPostponesAbandoning(t *testing.T) {
 
 	// This request becomes overdue only while the producer drains.
 	s.state.requests.OnBrokerWrite(kgo.BrokerMetadata{NodeID: 99}, int16(kmsg.Produce), 1, 0, 0, nil)
-	if err := s.abandonOverdue(t.Context()); err != nil || delayed.Outstanding() != 1 {
+	if err := s.abandonOverdue(t.Context(), "test"); err != nil || delayed.Outstanding() != 1 {
 		t.Fatalf("error %v; %d records are left, want 1", err, delayed.Outstanding())
 	}
 

@@ -11,7 +11,8 @@ const (
 	logTopicWaitFailed    = "new topic metadata wait failed, done retrying, failing all records"
 	logPartitionLoadError = "produce partition load error, bumping error count on first stored batch"
 
-	// A message with this ending reveals that a broker has lost acknowledged records; see onClientLog.
+	// A message with this ending reveals that a broker has lost acknowledged records, unless its field "err" says
+	// otherwise; see onClientLog and replaceForgottenID.
 	logSequenceResetSuffix = "resetting all sequence numbers"
 
 	// This debug message gives the reasons for retries in its field "to"; see parseDebugLog.

@@ -50,8 +50,12 @@ func (a atLeastOnce) clientOptions() []kgo.Opt {
 	return []kgo.Opt{kgo.WithHooks(a.p.flusher), kgo.ProducerBatchMaxBytesFn(a.p.flusher.batchLimit)}
 }
 
-func (a atLeastOnce) flush(ctx context.Context) error       { return a.p.client.Load().Flush(ctx) }
-func (a atLeastOnce) onClientLog(msg string, keyvals []any) { a.p.cancelOnBatchFailure(msg, keyvals) }
+func (a atLeastOnce) flush(ctx context.Context) error { return a.p.client.Load().Flush(ctx) }
+
+func (a atLeastOnce) onClientLog(msg string, keyvals []any) {
+	a.p.cancelOnBatchFailure(msg, keyvals)
+	a.p.replaceForgottenID(logValue[error](keyvals, "err"))
+}
 
 func (a atLeastOnce) restartStalled() {
 	a.p.abandoning.Store(true)
