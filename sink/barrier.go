@@ -44,7 +44,11 @@ func (p *Producer) writeBarrier(ctx context.Context, client *kgo.Client) (checkp
 			continue
 		}
 
+		err = p.checkQuota(err)
 		p.failures.recordError(checkpointTopic, err)
+		if errors.Is(err, errOverQuota) {
+			return log, err
+		}
 		return log, fmt.Errorf("write a tombstone to confirm its leader: %v: %s", err, barrierHint(err)) // not %w, because no event is at fault
 	}
 }

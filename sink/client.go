@@ -64,7 +64,7 @@ func (p *Producer) newClient() (*kgo.Client, error) {
 		kgo.UnknownTopicRetries(unknownTopicRetries),
 	}
 
-	client, err := kgo.NewClient(slices.Concat(opts, p.mode.clientOptions(), p.opts, p.guardOptions())...)
+	client, err := kgo.NewClient(slices.Concat(opts, p.cfg.eventHubsOptions(), p.mode.clientOptions(), p.opts, p.guardOptions())...)
 	if err != nil {
 		return nil, fmt.Errorf("create the kafka client: %w", err)
 	}

@@ -59,7 +59,7 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 			e.generation.cancel(err)
 		}
 
-		err = e.p.wrapAbandoned(e.p.cfg.wrapCodecError(e.wrapTimestampError(err)))
+		err = e.p.wrapAbandoned(e.explain(err))
 		e.p.recordFailure(e.topic, err)
 		if e.Record.Placed { // a lagging broker may have given kgo an old partition count
 			e.p.client.Load().ForceMetadataRefresh()
@@ -180,6 +180,11 @@ func (info *topicInfo) checkPartition(r *router.Record) error {
 	return &RowError{r.Topic, NoPartition, fmt.Errorf(
 		"partition %d does not exist (the topic has %d, numbered from 0): correct the row's column (ROUTER_PARTITION), or add partitions",
 		r.Partition, info.partitions)}
+}
+
+// explain adds the fix to the error of a record, and corrects its class if that depends on the row or the service.
+func (e *Entry) explain(err error) error {
+	return e.p.checkQuota(e.p.cfg.wrapCodecError(e.wrapTimestampError(err)))
 }
 
 // wrapTimestampError turns INVALID_TIMESTAMP into a *RowError if the timestamp came from the row,

@@ -141,9 +141,9 @@ func (k *kafka) set(t testing.TB, topic, name, value string) {
 }
 
 // read returns the first n records of the topic, by partition, in the order of their offsets.
-func (k *kafka) read(t testing.TB, topic string, n int) map[int32][]*kgo.Record {
+func (k *kafka) read(t testing.TB, topic string, n int, opts ...kgo.Opt) map[int32][]*kgo.Record {
 	t.Helper()
-	consumer, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.ConsumeTopics(topic), kgo.MetadataMinAge(50*time.Millisecond))
+	consumer, err := kgo.NewClient(append(opts, kgo.SeedBrokers(k.brokers...), kgo.ConsumeTopics(topic), kgo.MetadataMinAge(50*time.Millisecond))...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ type failedRecord struct {
 // onProducedInTransaction is the exactly-once promise. The Acker is called later, by reportAll.
 func (e *Entry) onProducedInTransaction(txs *transactions, err error) {
 	if err != nil {
-		err = txs.p.cfg.wrapCodecError(e.wrapTimestampError(err))
+		err = e.explain(err)
 		txs.mu.Lock()
 		txs.mu.failed = append(txs.mu.failed, failedRecord{e.topic, err})
 		txs.mu.Unlock()

@@ -1,10 +1,5 @@
 package sink
 
-import (
-	"slices"
-	"strings"
-)
-
 const (
 	// An idempotent producer has at most this many requests in flight per broker, so their size
 	// limits the data per round trip.
@@ -26,11 +21,4 @@ func (c Config) requestBytes(largestBatch int32) int32 {
 		limit = int32(min(max(c.BufferBytes/requestsInFlight, smallRequestBytes), largeRequestBytes))
 	}
 	return max(limit, largestBatch+requestOverhead)
-}
-
-// isEventHubs recognizes Azure Event Hubs by its host names or its fixed user name.
-func (c Config) isEventHubs() bool {
-	return c.SASL.Username == "$ConnectionString" || slices.ContainsFunc(c.Brokers, func(broker string) bool {
-		return strings.Contains(strings.ToLower(broker), ".servicebus.")
-	})
 }

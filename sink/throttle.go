@@ -16,8 +16,8 @@ const throttleQuiet = 30 * time.Second
 // throttle tracks the delays with which brokers enforce quotas (KIP-219). They are not errors, so
 // they would otherwise show only as lag.
 type throttle struct {
-	log      *slog.Logger
-	clientID string
+	log    *slog.Logger
+	remedy string
 
 	mu struct {
 		sync.Mutex
@@ -29,8 +29,13 @@ type throttle struct {
 
 // OnBrokerThrottle is called by kgo for each response that has a throttle time.
 func (t *throttle) OnBrokerThrottle(broker kgo.BrokerMetadata, delay time.Duration, _ bool) {
+	t.report(delay, "broker", kgo.NodeName(broker.NodeID), "delay", delay)
+}
+
+// report records a delay, or a rejection without one, and logs attrs if it starts an incident.
+func (t *throttle) report(delay time.Duration, attrs ...any) {
 	if t.record(time.Now(), delay) {
-		t.log.Warn("kafka is throttling the relay: a quota is exceeded", "broker", kgo.NodeName(broker.NodeID), "delay", delay, "remedy", t.remedy())
+		t.log.Warn("kafka is throttling the relay: a quota is exceeded", append(attrs, "remedy", t.remedy)...)
 	}
 }
 
@@ -75,8 +80,11 @@ func (t *throttle) seconds() float64 {
 	return t.mu.total.Seconds()
 }
 
-func (t *throttle) remedy() string {
-	return fmt.Sprintf("raise producer_byte_rate or request_percentage for the relay's user or client id %q with kafka-configs.sh", t.clientID)
+func (c Config) quotaHint() string {
+	if c.isEventHubs() {
+		return eventHubsQuotaHint
+	}
+	return fmt.Sprintf("raise producer_byte_rate or request_percentage for the relay's user or client id %q with kafka-configs.sh", c.ClientID)
 }
 
 // ThrottledSince returns when brokers began to delay the producer to enforce a quota. It is zero if

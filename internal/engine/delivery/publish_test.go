@@ -1,0 +1,42 @@
+package delivery
+
+import (
+	"errors"
+	"testing"
+
+	"walrelay/checkpoint"
+)
+
+type quotaError struct{ error }
+
+func (quotaError) OverQuota() {}
+
+// idlePublisher has answered for every record.
+type idlePublisher struct{ Publisher }
+
+func (idlePublisher) Waiting() map[string]int { return nil }
+func (idlePublisher) Recall() int             { return 0 }
+
+// Under a lasting quota, every batch has a failure. Sending its acknowledged rows again would use up that quota.
+func TestRowsAfterAQuotaFailureAreSettled(t *testing.T) {
+	failure := errors.New("failed")
+	for cause, want := range map[error]int{failure: 1, quotaError{failure}: 2} {
+		b := openResendingBatch(t, 3)
+		b.rows = nil // they are produced here
+		w := b.Window
+		w.Shared.Publisher = idlePublisher{}
+		for i, result := range []error{nil, cause, nil} {
+			w.Complete(w.Tracker.Add(checkpoint.Row{RowID: int64(i + 1)}, 1), result)
+		}
+
+		b.reader = &BatchReader{table: &BatchTable{Shared: w.Shared}}
+		b.reader.Conn = &LockedConn{Table: b.reader.table}
+		p := &BatchPublisher{BatchReader: b.reader, Rows: new(OutboxRows)}
+		if err := p.produce(t.Context(), t.Context(), b); !errors.Is(err, cause) {
+			t.Errorf("the batch ended with %v", err)
+		}
+		if rows := w.Tracker.Pending(nil, 3); len(rows) != want {
+			t.Errorf("after a %T, the rows to settle are %v, want %d", cause, rows, want)
+		}
+	}
+}
