@@ -134,9 +134,9 @@ func TestUnconfirmedCommitTimesOut(t *testing.T) {
 }
 
 // startVirtualFake starts a cluster that needs no socket, and returns the option with which clients reach it.
-func startVirtualFake(t *testing.T) (*kafka, kgo.Opt) {
+func startVirtualFake(t *testing.T, opts ...kfake.Opt) (*kafka, kgo.Opt) {
 	network := new(kfake.VirtualNetwork)
-	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.Ports(9092), kfake.ListenFn(network.Listen))
+	cluster, err := kfake.NewCluster(append([]kfake.Opt{kfake.Ports(9092), kfake.ListenFn(network.Listen)}, opts...)...)
 	if err != nil {
 		t.Fatal(err)
 	}

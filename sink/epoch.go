@@ -33,7 +33,7 @@ func currentEpoch(ctx context.Context, client *kgo.Client) (producerEpoch, error
 
 // commitRoute observes how a commit travels. It is a kgo hook.
 type commitRoute struct {
-	addedAt  atomic.Int64 // 1 + the broker that last received the transaction's partitions; 0 with version 2
+	addedAt  atomic.Int64 // 1 + the broker that last received the transaction's partitions from us; 0 if none has
 	requests atomic.Int32
 	strayed  atomic.Bool // a request went to another broker than that
 }

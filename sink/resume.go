@@ -29,7 +29,7 @@ func (txs *transactions) clientOptions() []kgo.Opt {
 
 	return []kgo.Opt{
 		kgo.TransactionalID(id),
-		kgo.WithHooks(&txs.route),
+		kgo.WithHooks(&txs.route, txs.hints),
 		kgo.TransactionTimeout(transactionTimeout),
 		kgo.ConcurrentTransactionsBackoff(concurrentBackoff),
 		kgo.RecordPartitioner(checkpointPartitioner{txs.p.cfg.Partitioner.forClient()}),
@@ -87,6 +87,7 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 // fence replaces the closed client with one that has a new epoch. Kafka grants that once it has written
 // the markers of the previous epoch.
 func (txs *transactions) fence(ctx context.Context) (producerEpoch, error) {
+	txs.hints = new(hints)
 	client, err := txs.p.newClient()
 	if err != nil {
 		return producerEpoch{}, err

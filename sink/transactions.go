@@ -46,6 +46,7 @@ type transactions struct {
 	size        int
 	pacing      pacing
 	route       commitRoute
+	hints       *hints        // of the current client
 	inFlight    atomic.Int64  // records whose promise has not been called
 	clientBytes atomic.Int64  // memory of their entries
 	drained     chan struct{} // signaled when inFlight reaches 0
@@ -104,6 +105,7 @@ func newTransactions(p *Producer) *transactions {
 		errs:     make(chan error, 1),
 		busy:     make(chan struct{}, 1),
 		pacing:   newPacing(p.pool.limit),
+		hints:    new(hints),
 	}
 
 	txs.mu.err = errNotResumed
@@ -247,6 +249,12 @@ func (txs *transactions) fill(ctx context.Context) error {
 		return err
 	}
 
+	requested, err := txs.hint(ctx, client)
+	if err != nil {
+		return err
+	}
+
+	commitNow = commitNow || requested
 	extendUntil := time.Now().Add(txs.pacing.extension())
 	timer := time.NewTimer(txs.p.cfg.TransactionInterval)
 	defer timer.Stop()
@@ -390,10 +398,13 @@ func (txs *transactions) commitCheckpoint(ctx context.Context) error {
 
 	txs.committedAt = time.Now()
 	txs.pacing.roundTrip = txs.committedAt.Sub(sent)
+	used := producerEpoch{id: record.ProducerID, number: record.ProducerEpoch}
+	txs.hints.committed = &used
+	txs.hints.bytes = txs.size
 	if txs.route.direct() {
 		return nil
 	}
-	return txs.afterIndirectCommit(ctx, producerEpoch{id: record.ProducerID, number: record.ProducerEpoch})
+	return txs.afterIndirectCommit(ctx, used)
 }
 
 // await waits until all records are acknowledged or one has failed.

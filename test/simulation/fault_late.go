@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -173,5 +174,21 @@ func lateRequests(p Plan) Plan {
 		i := g.IntN(len(p.Steps))
 		p.Steps = slices.Insert(p.Steps, i, Step{At: p.Steps[i].At, Do: late})
 	}
+
+	if !p.Setup.Kafka3 {
+		i := g.IntN(len(p.Steps))
+		p.Steps = slices.Insert(p.Steps, i, Step{At: p.Steps[i].At, Do: g.hintFault()})
+	}
 	return p
+}
+
+// hintFault delays or fails the request with which the sink adds a transaction's partitions in advance.
+func (g *generator) hintFault() Action {
+	lasting := g.lasting(time.Second, 20*time.Second)
+	if g.one(2) {
+		return LateRequest{Key: kmsg.AddPartitionsToTxn, Before: pick(g, []kmsg.Key{kmsg.Produce, kmsg.EndTxn}), N: 1 + g.IntN(4), For: lasting}
+	}
+
+	answers := []*kerr.Error{kerr.ConcurrentTransactions, kerr.NotCoordinator, kerr.UnknownTopicOrPartition, kerr.UnknownServerError}
+	return RequestError{Key: kmsg.AddPartitionsToTxn, Err: pick(g, answers), Count: g.IntN(4), For: lasting}
 }

@@ -27,10 +27,6 @@ func TestLateRequestsOfTransactions(t *testing.T) {
 	const s = time.Second
 	for _, key := range []kmsg.Key{kmsg.EndTxn, kmsg.Produce, kmsg.AddPartitionsToTxn, kmsg.InitProducerID} {
 		for _, kafka3 := range []bool{true, false} {
-			if key == kmsg.AddPartitionsToTxn && !kafka3 {
-				continue // version 2 has no such request
-			}
-
 			t.Run(fmt.Sprint(key.Name(), " ", kafka3), func(t *testing.T) {
 				t.Parallel()
 				for n := 1; n <= 3; n++ {
