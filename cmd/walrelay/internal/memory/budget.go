@@ -12,7 +12,7 @@ const (
 	perTopic     = 24 << 10
 	perPartition = 4 << 10
 
-	// The total is rounded down to a multiple of step, because the usual limit has room for that much.
+	// The limit grows in multiples of step.
 	step = 8 << 20
 )
 
@@ -28,10 +28,16 @@ type budget struct {
 	deadLetters        size.Bytes // summed over all relays
 }
 
-// needed returns the limit that leaves room for the topics.
-func (b budget) needed() size.Bytes {
-	return b.standard + (size.Bytes(b.topics)*perTopic+size.Bytes(b.partitions)*perPartition)/step*step
+func (b budget) topicBytes() size.Bytes {
+	return size.Bytes(b.topics)*perTopic + size.Bytes(b.partitions)*perPartition
 }
+
+// preferred returns the limit that leaves room for the topics, to the nearest step.
+func (b budget) preferred() size.Bytes { return b.standard + (b.topicBytes()+step/2)/step*step }
+
+// needed returns the limit below which the relay warns. It rounds down, because a shortfall of less
+// than a step costs some CPU, but is no reason to ask for a change of the deployment.
+func (b budget) needed() size.Bytes { return b.standard + b.topicBytes()/step*step }
 
 // limit returns the memory limit of the process. Only a default grows, and only to two thirds of the
 // container's limit, which also counts kernel memory and the page cache.
@@ -40,15 +46,15 @@ func (b budget) limit() size.Bytes {
 	case b.explicit:
 		return b.configured
 	case b.container > 0:
-		return max(b.configured, min(b.needed(), b.container/3*2))
+		return max(b.configured, min(b.preferred(), b.container/3*2))
 	}
-	return b.needed()
+	return b.preferred()
 }
 
 // limitWithDeadLetters also raises an explicit limit that has no room for them. They cannot be freed, so a lower
 // limit would save little memory, and keep the garbage collector running.
 func (b budget) limitWithDeadLetters() size.Bytes {
-	raised := min(b.limit(), b.needed()) + b.deadLetters/step*step
+	raised := min(b.limit(), b.preferred()) + b.deadLetters/step*step
 	if b.container > 0 {
 		raised = min(raised, b.container/3*2)
 	}

@@ -67,11 +67,11 @@ func (l *Limiter) AddTopics(topics, partitions int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	before := l.mu.budget.needed()
+	before := l.mu.budget
 	l.mu.budget.topics += topics
 	l.mu.budget.partitions += partitions
 
-	if l.mu.budget.needed() != before {
+	if b := l.mu.budget; b.preferred() != before.preferred() || b.needed() != before.needed() {
 		l.applyLocked()
 	}
 }

@@ -22,7 +22,14 @@ func TestBudget(t *testing.T) {
 		limit                        size.Bytes
 		remedy                       string
 	}{
-		{name: "few topics", topics: 100, limit: 64 * mib},
+		{name: "below half a step", topics: 56, limit: 64 * mib},
+		{name: "above half a step", topics: 57, limit: 72 * mib},
+		{name: "100 topics", topics: 100, limit: 72 * mib},
+		{name: "100 topics in a tiny container", topics: 100, container: 64 * mib, limit: 64 * mib},
+		{name: "100 topics with a low GOMEMLIMIT", topics: 100, goLimit: 32 * mib, limit: 72 * mib},
+		{name: "Helm chart below a step", topics: 113, explicit: 64 * mib, container: 128 * mib, limit: 64 * mib},
+		{name: "Helm chart above a step", topics: 114, explicit: 64 * mib, container: 128 * mib, limit: 64 * mib, remedy: "set RELAY_MEMORY_LIMIT=72MiB"},
+		{name: "limit within a step of the need", topics: 200, explicit: 72 * mib, limit: 72 * mib},
 		{name: "many topics", topics: 500, limit: 96 * mib},
 		{name: "few topics at the minimum", topics: 100, explicit: 32 * mib, limit: 32 * mib},
 		{name: "low limit", topics: 500, explicit: 64 * mib, limit: 64 * mib, remedy: "set RELAY_MEMORY_LIMIT=96MiB"},
@@ -95,6 +102,28 @@ func TestLimiter(t *testing.T) {
 
 		if got := strings.Count(log.String(), "level=WARN"); got != c.warnings {
 			t.Errorf("%s: want %d warnings:\n%s", c.name, c.warnings, &log)
+		}
+	}
+}
+
+// The limit rises after half a step, and the warning follows after a whole one.
+func TestLimiterFollowsEachTopic(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
+	t.Setenv("GOMEMLIMIT", "")
+
+	var settings config.Pipeline
+	settings.Config.Relay.MemoryLimit = 64 * mib
+	var log strings.Builder
+	l := NewLimiter(settings, slog.New(slog.NewTextHandler(&log, nil)))
+	l.mu.budget.container = 102 * mib // allows 68 MiB
+	l.Resize(config.Usage{Relays: 1})
+
+	for topics := 1; topics <= 200; topics++ {
+		l.AddTopics(1, 12)
+		raised := debug.SetMemoryLimit(-1) > 64*mib-outsideHeap
+		warnings := strings.Count(log.String(), "level=WARN")
+		if raised != (topics >= 57) || warnings != topics/114 {
+			t.Fatalf("%d topics: raised is %t, with %d warnings", topics, raised, warnings)
 		}
 	}
 }
