@@ -17,12 +17,22 @@ import (
 type object = map[string]any
 
 func (f *File) parseYAML(text []byte) error {
+	const fix = "check the indentation, quotes and aliases, and render templates first"
 	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var document any
-		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
+		var node yaml.Node
+		if err := decoder.Decode(&node); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
-			return syntaxError("YAML", err, "check the indentation, quotes, aliases and duplicate keys, and render templates first")
+			return syntaxError("YAML", err, fix)
+		}
+
+		if err := checkMappings(&node); err != nil {
+			return err
+		}
+
+		var document any
+		if err := node.Decode(&document); err != nil {
+			return syntaxError("YAML", err, fix)
 		}
 
 		if err := f.addDocument(document); err != nil {

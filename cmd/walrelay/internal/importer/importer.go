@@ -61,7 +61,7 @@ func Import(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, e
 		}
 	}
 
-	r := &Result{sets: slices.Clone(file.connectors), notes: slices.Clone(file.notes)}
+	r := &Result{names: map[string]bool{}, sets: slices.Clone(file.connectors), notes: slices.Clone(file.notes)}
 	if len(file.skipped) > 0 {
 		r.note("These are not PostgreSQL outbox connectors, and must keep running: %s.", strings.Join(file.skipped, ", "))
 	}

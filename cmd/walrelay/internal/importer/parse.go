@@ -85,6 +85,10 @@ func Parse(name string, r io.Reader) (*File, error) {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 
+	if err := f.checkLists(); err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+
 	return f, nil
 }
 
@@ -164,6 +168,10 @@ func readProperties(text []byte) (map[string]string, error) {
 
 // add recognises a connector or a worker by its mandatory properties.
 func (f *File) add(values map[string]string) error {
+	if err := checkPropertyCount(len(values)); err != nil {
+		return err
+	}
+
 	title := strings.TrimSpace("Connector " + values["name"])
 	if placeholder.MatchString(title) {
 		title = "Connector"

@@ -16,6 +16,7 @@ import (
 // Result holds the settings for the imported connectors and the report on their properties.
 type Result struct {
 	pipelines []*pipeline
+	names     map[string]bool // of the pipelines
 	sets      []*propertySet
 	problems  []string // differences that belong to no single property
 	notes     []string
@@ -44,9 +45,11 @@ func (r *Result) add(p *pipeline) {
 	base := nameSeparators.ReplaceAllString(strings.ToLower(strings.TrimPrefix(p.table.String(), "public.")), "_")
 	base = cmp.Or(strings.Trim(base[:min(len(base), maxLength)], "_"), "outbox")
 	p.name = base
-	for n := 2; slices.ContainsFunc(r.pipelines, func(other *pipeline) bool { return other.name == p.name }); n++ {
+	for n := 2; r.names[p.name]; n++ {
 		p.name = base + strconv.Itoa(n)
 	}
+
+	r.names[p.name] = true
 	r.pipelines = append(r.pipelines, p)
 }
 
@@ -69,13 +72,21 @@ func (r *Result) Env() string {
 		shared.WriteString("# INCOMPLETE: these settings do not reproduce Debezium's records. See the import's report.\n")
 	}
 
+	differs := make(map[string]bool)
+	for _, p := range r.pipelines {
+		first := r.pipelines[0].settings
+		for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(first)), maps.Keys(p.settings)) {
+			differs[name] = differs[name] || p.settings[name] != first[name]
+		}
+	}
+
 	var names []string
 	for i, p := range r.pipelines {
 		names = append(names, p.name)
 		for _, name := range slices.Sorted(maps.Keys(p.settings)) {
 			switch value := p.settings[name]; {
 			case value == "":
-			case slices.ContainsFunc(r.pipelines, func(other *pipeline) bool { return other.settings[name] != value }):
+			case differs[name]:
 				fmt.Fprintf(&overrides, "PIPELINE_%s_%s=%s\n", strings.ToUpper(p.name), name, plain.Quote(value))
 			case i == 0:
 				fmt.Fprintf(&shared, "%s=%s\n", name, plain.Quote(value))

@@ -51,6 +51,10 @@ func (f *File) addServer(properties, environment map[string]string) error {
 		}
 	}
 
+	if err := checkPropertyCount(len(properties) + len(variables)); err != nil {
+		return err
+	}
+
 	s := fromServer(properties, variables)
 	if !s.has("connector.class") {
 		return errors.New("a configuration of Debezium Server lacks debezium.source.connector.class, so it is incomplete: " + exportServer)
