@@ -30,9 +30,9 @@ func inspectCommand() *cobra.Command {
 mapping, row counts by state, problems, warnings, a preview of the Kafka records and the proposed
 settings. It changes nothing and publishes nothing.
 
-Only DATABASE_URL is required. Other settings in the environment, such as ROUTER_TOPIC, override the
-guesses in the preview. It shows the records that the settings of --env yield, without your answers
-to the open questions.
+Only DATABASE_URL is required. Other settings in the environment, such as OUTBOX_PENDING or
+ROUTER_TOPIC, override the guesses in the report, but not in the output of --env. Without them, the
+preview shows the records that the settings of --env yield.
 
 --env prints only the settings, as a file for a shell (set -a; . ./relay.env), Docker's --env-file or
 systemd's EnvironmentFile. Open questions and warnings go to standard error: read them.`,
@@ -112,7 +112,7 @@ func (p *inspectPrinter) inspect(ctx context.Context, table string) (err error) 
 		}
 	}
 
-	r, err := inspect.Table(ctx, conn, table)
+	r, err := inspect.Table(ctx, conn, table, os.Environ())
 	if err != nil {
 		return err
 	}
@@ -125,7 +125,7 @@ func (p *inspectPrinter) inspect(ctx context.Context, table string) (err error) 
 
 // choose lists the candidate tables. If exactly one is publishable, it returns that name.
 func (p *inspectPrinter) choose(ctx context.Context, conn *pgx.Conn) (string, error) {
-	all, err := inspect.Candidates(ctx, conn)
+	all, err := inspect.Candidates(ctx, conn, os.Environ())
 	if err != nil {
 		return "", err
 	}

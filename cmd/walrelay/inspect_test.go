@@ -175,3 +175,43 @@ func TestInspectNamesAnswersThatEnvOmits(t *testing.T) {
 		}
 	}
 }
+
+// A worker that has caught up leaves only sent rows, and their status does not always say so.
+func TestInspectCountsRowsByTheGivenSettings(t *testing.T) {
+	db := harness.Postgres(t).Database(t)
+	db.Exec(t, `CREATE TABLE numbered (id bigserial PRIMARY KEY, topic text NOT NULL, payload text, status smallint NOT NULL);
+		INSERT INTO numbered (topic, payload, status) VALUES ('orders', '{}', 1);
+		CREATE TABLE named (id bigserial PRIMARY KEY, topic text NOT NULL, payload text, status text NOT NULL);
+		INSERT INTO named (topic, payload, status) VALUES ('orders', '{}', 'SENT');
+		CREATE TABLE stamped (id bigserial PRIMARY KEY, topic text NOT NULL, payload text, enviado timestamptz);
+		INSERT INTO stamped (topic, payload, enviado) VALUES ('orders', '{}', now())`)
+
+	for _, c := range []struct{ table, given, want string }{
+		{"numbered", "", "unknown"},
+		{"numbered", "OUTBOX_PENDING=status=0 OUTBOX_PUBLISHED=status=1", "published"},
+		{"numbered", "OUTBOX_PENDING=status=0 OUTBOX_PUBLISHED=status=2", "left alone"},
+		{"numbered", "OUTBOX_PUBLISHED=status=1", "published"},
+		{"numbered", "OUTBOX_PENDING=status=01", "open"},
+		{"numbered", "OUTBOX_PENDING=status=1 RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal", "left alone"},
+		{"named", "", "published"},
+		{"stamped", "OUTBOX_COLUMN_PUBLISHED_AT=enviado", "published"},
+	} {
+		t.Run(c.table+" "+c.given, func(t *testing.T) {
+			for setting := range strings.FieldsSeq(c.given) {
+				name, value, _ := strings.Cut(setting, "=")
+				t.Setenv(name, value)
+			}
+
+			_, stdout, stderr := runInspect(t, db, c.table, "--json")
+			var report struct {
+				Rows     []struct{ Fate string }
+				Problems []any
+				Index    string
+			}
+			err := json.Unmarshal([]byte(stdout), &report)
+			if err != nil || len(report.Rows) != 1 || report.Rows[0].Fate != c.want || len(report.Problems) > 0 || (c.want == "unknown" && report.Index != "") {
+				t.Errorf("want a row that is %s, and no advice that rests on a guess; got %+v, %v %s", c.want, report, err, stderr)
+			}
+		})
+	}
+}

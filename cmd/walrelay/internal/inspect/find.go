@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
+	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
@@ -26,8 +27,9 @@ type Candidate struct {
 	columns string // names and types, for comparing tables
 }
 
-// Candidates lists the tables that look like an outbox, publishable ones first.
-func Candidates(ctx context.Context, conn *pgx.Conn) ([]Candidate, error) {
+// Candidates lists the tables that look like an outbox, publishable ones first. Of the
+// settings in environ, it uses only the one that can make a table publishable.
+func Candidates(ctx context.Context, conn *pgx.Conn, environ []string) ([]Candidate, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -41,8 +43,12 @@ func Candidates(ctx context.Context, conn *pgx.Conn) ([]Candidate, error) {
 		return nil, err
 	}
 
+	const payload = "OUTBOX_COLUMN_PAYLOAD"
+	given := map[string]string{payload: config.Variables(environ)[payload]}
+
 	var all []Candidate
 	for _, t := range tables {
+		t.Given = given
 		g := guess.Of(t)
 		if why := g.Likely(t); why != "" {
 			all = append(all, Candidate{
@@ -113,8 +119,8 @@ ORDER BY n.nspname <> 'public', 1, 2`, strings.ReplaceAll(input, `"`, ""))
 	return outbox.Table{}, fmt.Errorf("table name %q is ambiguous: specify one of %s", input, table.FormatNames(found))
 }
 
-// Table analyses the named table and counts its rows by state.
-func Table(ctx context.Context, conn *pgx.Conn, input string) (*Report, error) {
+// Table analyses the named table and counts its rows by state. Settings in environ override the guesses.
+func Table(ctx context.Context, conn *pgx.Conn, input string, environ []string) (*Report, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -132,6 +138,7 @@ func Table(ctx context.Context, conn *pgx.Conn, input string) (*Report, error) {
 	}
 
 	t := tables[0]
+	t.Given = config.Variables(environ)
 	if t.Kind == "r" || t.Kind == "p" {
 		if err := sample(ctx, conn, &t); err != nil {
 			return nil, explainDenied(ctx, conn, name, err)

@@ -25,7 +25,7 @@ func TestNamesThatNeedQuoting(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
 	db.Exec(t, awkward)
 	for _, input := range []string{"Order Events", "order events", "Shop.Order Events", `"Shop"."Order Events"`} {
-		r, err := Table(t.Context(), db.Connect(t), input)
+		r, err := Table(t.Context(), db.Connect(t), input, nil)
 		if err != nil {
 			t.Fatalf("%s: %v", input, err)
 		}
@@ -54,7 +54,7 @@ OUTBOX_PUBLISHED=Status=SENT
 		}
 	}
 
-	if _, err := Table(t.Context(), db.Connect(t), "nowhere"); err == nil || !strings.Contains(err.Error(), `"nowhere"`) {
+	if _, err := Table(t.Context(), db.Connect(t), "nowhere", nil); err == nil || !strings.Contains(err.Error(), `"nowhere"`) {
 		t.Errorf("missing table: error %v", err)
 	}
 }
@@ -70,7 +70,7 @@ func TestCandidates(t *testing.T) {
 		CREATE TABLE mail_outbox (id bigint PRIMARY KEY, letter_type text, letter_id bigint);
 		CREATE TABLE measures (id bigint, payload jsonb, at date) PARTITION BY RANGE (at); CREATE TABLE measures_outbox PARTITION OF measures DEFAULT`)
 
-	all, err := Candidates(t.Context(), db.Connect(t))
+	all, err := Candidates(t.Context(), db.Connect(t), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +104,7 @@ func TestPreview(t *testing.T) {
 		`('no topic', '', false), ('small', 'it', false), ('fourth', '', false)`)
 
 	conn := db.Connect(t)
-	r, err := Table(t.Context(), conn, "outbox")
+	r, err := Table(t.Context(), conn, "outbox", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

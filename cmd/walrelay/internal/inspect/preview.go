@@ -95,8 +95,11 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	}
 
 	r.addProblem(r.render(ctx, conn, o, info, route))
-	r.Index, err = o.MissingPollIndex(ctx, conn, info)
-	r.addProblem(err)
+	if !r.Undecided { // the index selects the pending rows
+		r.Index, err = o.MissingPollIndex(ctx, conn, info)
+		r.addProblem(err)
+	}
+
 	r.checkRows(ctx, conn, advice.Sample{Outbox: o, Server: info, Router: route, Format: identity.Format(cfg.Router.Format)})
 	r.advise(ctx, conn, o, info, cfg)
 

@@ -44,6 +44,7 @@ const (
 	Pending   Disposition = "open"       // will be published
 	Published Disposition = "published"  // already published
 	Ignored   Disposition = "left alone" // excluded by the settings, such as FAILED
+	Unknown   Disposition = "unknown"    // the user has yet to say what the status means
 )
 
 // count groups the rows by state, then repeats the guess because the sample may have missed a
@@ -103,11 +104,10 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 
 	r.refineGuess(t)
 	var pending, ignored int64
-	keeps := slices.ContainsFunc(r.Settings, func(s guess.Setting) bool { return s.Name == "RELAY_AFTER_PUBLISH" && s.Value == "keep" })
+	skips := r.skipsExistingRows(t.Given)
 	for i, g := range r.Rows {
 		r.Rows[i].Disposition = r.disposition(g)
-		if keeps {
-			// With RELAY_AFTER_PUBLISH=keep, the report assumes that only new rows are published.
+		if skips && r.Rows[i].Disposition == Pending {
 			r.Rows[i].Disposition = Ignored
 		}
 		if r.Rows[i].Disposition == Pending {
@@ -128,6 +128,14 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 	}
 
 	return nil
+}
+
+// skipsExistingRows reports whether RELAY_AFTER_PUBLISH is keep, with which only new rows are published by default.
+func (r *Report) skipsExistingRows(given map[string]string) bool {
+	const name = "RELAY_AFTER_PUBLISH"
+	suggested := slices.ContainsFunc(r.Settings, func(s guess.Setting) bool { return s.Name == name && s.Value == "keep" })
+	keeps := given[name] == "keep" || (given[name] == "" && suggested)
+	return keeps && given["RELAY_EXISTING_ROWS"] != "publish"
 }
 
 // refineGuess adds the counted states to the sample and repeats the guess.
@@ -154,7 +162,7 @@ func (r *Report) refineGuess(t *guess.Table) {
 	r.Guess = guess.Of(*t)
 }
 
-// disposition evaluates the proposed settings for a group.
+// disposition evaluates the given or proposed settings for a group.
 func (r *Report) disposition(g Group) Disposition {
 	has := func(c guess.Condition) bool {
 		return slices.ContainsFunc(g.State, func(s State) bool {
@@ -172,10 +180,12 @@ func (r *Report) disposition(g Group) Disposition {
 	}
 
 	switch {
-	case pending:
+	case pending && !r.Undecided:
 		return Pending
-	case r.Published != nil && has(*r.Published), marked && r.Published == nil:
+	case r.Published != nil && has(*r.Published), marked && (r.Published == nil || len(r.Pending) == 0):
 		return Published
+	case r.Undecided:
+		return Unknown
 	}
 
 	return Ignored

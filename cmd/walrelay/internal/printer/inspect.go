@@ -105,7 +105,7 @@ func printRows(w io.Writer, r *inspect.Report) {
 
 	lines := [][]string{{"ROWS", "STATE", "OLDEST", "NEWEST", "TREATED AS"}}
 	now := time.Now()
-	labels := map[inspect.Disposition]string{inspect.Pending: "pending", inspect.Published: "published", inspect.Ignored: "ignored"}
+	labels := map[inspect.Disposition]string{inspect.Pending: "pending", inspect.Published: "published", inspect.Ignored: "ignored", inspect.Unknown: "unknown"}
 	for _, g := range r.Rows {
 		var state []string
 		for _, s := range g.State {

@@ -10,7 +10,7 @@ const abandonedWords = "failed dead deadletter deadlettered abandoned cancelled 
 // last attempt, so it counts only if a partial index excludes those rows too.
 func (g *guesser) abandonedFilter() (all []Condition) {
 	for _, c := range g.table.Columns {
-		name := strings.TrimPrefix(normalise(c.Name), "is")
+		name := strings.TrimPrefix(c.nameWithoutZone(), "is")
 		if g.isMapped(c.Name) || strings.ContainsAny(c.Name, `,="`) {
 			continue
 		}

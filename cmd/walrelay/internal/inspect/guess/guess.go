@@ -26,6 +26,7 @@ type Guess struct {
 	Published       *Condition  `json:"-"` // the status written after publishing
 	PublishedColumn string      `json:"-"` // the timestamp written after publishing
 	StateColumns    []string    `json:"-"` // every column involved
+	Undecided       bool        `json:"-"` // only a status tells which rows are pending, and its values are unknown
 
 	Time  string `json:"-"` // column with the event's creation time
 	Order string `json:"-"` // column that polling orders by; may be empty
@@ -90,7 +91,7 @@ func Of(t Table) Guess {
 		g.mapByName(r)
 	}
 
-	g.mapPayloadByType()
+	g.mapOtherPayload()
 	g.mapIndexedTime()
 	g.rejectUniqueKey()
 	g.mapStream()
@@ -103,8 +104,7 @@ func Of(t Table) Guess {
 		g.result.Refused = "the payload is the envelope of Watermill's forwarder, with the topic and the base64-encoded message inside: consumers could not read it"
 	}
 	if g.result.Refused == noPayload && len(g.payloadCandidates) > 0 {
-		g.result.Refused = fmt.Sprintf("the payload column is ambiguous (%s): if the rows are events, configure the relay manually with OUTBOX_COLUMN_PAYLOAD",
-			strings.Join(g.payloadCandidates, ", "))
+		g.result.Refused = fmt.Sprintf("the payload column is ambiguous (%s): %s", strings.Join(g.payloadCandidates, ", "), choosePayload)
 	}
 	if g.result.Refused != "" {
 		return Guess{Table: t.Name, Library: g.result.Library, Refused: g.result.Refused}
@@ -114,6 +114,10 @@ func Of(t Table) Guess {
 	g.applyDebeziumDefaults()
 	g.mapKeyField()
 	g.settings()
+	g.followGiven()
+
+	asksForPending := slices.ContainsFunc(g.result.Settings, func(s Setting) bool { return s.Name == "OUTBOX_PENDING" })
+	g.result.Undecided = asksForPending && len(g.result.Pending) == 0 && !g.has(PublishedAt)
 	g.addWarnings()
 
 	g.result.Time = g.roles[CreatedAt].column
@@ -183,7 +187,7 @@ func (g *guesser) mapLibraryColumns() {
 var roleOrder = []Role{ID, EventID, AggregateType, AggregateID, EventType, Payload, Headers, Topic, PartitionKey, CreatedAt, PublishedAt, Attempts, Error}
 
 // mapByName maps a role to the best-named unmapped column that fits. Full names take precedence
-// over names with a prefix removed.
+// over their variants.
 func (g *guesser) mapByName(r rule) {
 	if _, done := g.roles[r.role]; done {
 		return
@@ -192,7 +196,7 @@ func (g *guesser) mapByName(r rule) {
 	for _, full := range []bool{true, false} {
 		for name := range strings.FieldsSeq(r.names) {
 			for _, c := range g.table.Columns {
-				names := nameVariants(c.Name)
+				names := c.nameVariants()
 				if full {
 					names = names[:1]
 				}
@@ -205,37 +209,50 @@ func (g *guesser) mapByName(r rule) {
 	}
 }
 
-// mapPayloadByType falls back to the only column whose type suits a payload.
-func (g *guesser) mapPayloadByType() {
-	if g.has(Payload) {
+// mapOtherPayload looks for a payload that lacks a usual name or a usual type. The strongest evidence comes first.
+func (g *guesser) mapOtherPayload() {
+	g.mapByName(rule{Payload, explicitPayloadNames, Column.fitsShortPayload})
+	g.mapPayloadByType("JSON", func(c Column) bool { return c.is(json) })
+	g.mapPayloadByType("bytes", func(c Column) bool { return c.is(binary) })
+	g.mapPayloadByType("JSON", func(c Column) bool { return c.fitsPayload() && c.holdsJSONText() })
+	g.mapPayloadByType("JSON", func(c Column) bool { return c.fitsShortPayload() && c.holdsJSONText() })
+
+	if !g.has(Payload) && len(g.payloadCandidates) == 0 {
+		g.mapByName(rule{Payload, payloadNames, Column.fitsShortPayload})
+		g.warnAssumedPayload("name")
+	}
+
+	if given, ok := g.givenColumn(Payload); ok && !g.has(Payload) {
+		g.assign(Payload, given.column, given.fields, Payload.variable())
+	}
+}
+
+// mapPayloadByType falls back to the only column that fits. Several make the payload ambiguous.
+func (g *guesser) mapPayloadByType(content string, fits func(Column) bool) {
+	if g.has(Payload) || len(g.payloadCandidates) > 0 {
 		return
 	}
 
-	for _, kind := range []class{json, binary, text} {
-		var fit []Column
-		for _, c := range g.table.Columns {
-			if hasSuffix(normalise(c.Name), "version", "hash", "checksum", "signature", "token") {
-				continue
-			}
-			if c.class() == kind && c.fitsPayload() && !g.isMapped(c.Name) && (kind != text || len(c.samples()) > 0 && isObject(c.samples()[0])) {
-				fit = append(fit, c)
-			}
+	var names []string
+	for _, c := range g.table.Columns {
+		if fits(c) && !g.isMapped(c.Name) && !hasSuffix(normalise(c.Name), "version", "hash", "checksum", "signature", "token") {
+			names = append(names, c.Name)
 		}
+	}
 
-		if len(fit) == 1 {
-			g.assign(Payload, fit[0].Name, "", "the only column that holds "+map[class]string{json: "JSON", binary: "bytes", text: "JSON"}[kind])
-			g.warnUnless("OUTBOX_COLUMN_PAYLOAD", anyValue,
-				"%s is assumed to be the payload because of its type. If it is not, set OUTBOX_COLUMN_PAYLOAD.", fit[0].Name)
-			return
-		}
+	if len(names) != 1 {
+		g.payloadCandidates = names
+		return
+	}
 
-		for _, c := range fit {
-			g.payloadCandidates = append(g.payloadCandidates, c.Name)
-		}
+	g.assign(Payload, names[0], "", "the only column that holds "+content)
+	g.warnAssumedPayload("type")
+}
 
-		if len(fit) > 1 {
-			return
-		}
+func (g *guesser) warnAssumedPayload(reason string) {
+	if g.has(Payload) {
+		g.warnUnless("OUTBOX_COLUMN_PAYLOAD", anyValue,
+			"%s is assumed to be the payload because of its %s. If it is not, set OUTBOX_COLUMN_PAYLOAD.", g.roles[Payload].column, reason)
 	}
 }
 

@@ -37,7 +37,10 @@ func (t *Table) refusal(payload string) string {
 	return noPayload
 }
 
-const noPayload = "no payload column: none is JSON, bytea or long text"
+const (
+	choosePayload = "if the rows are events, set OUTBOX_COLUMN_PAYLOAD and inspect the table again"
+	noPayload     = "no payload column of JSON, text or bytea was recognized: " + choosePayload
+)
 
 // jobColumn returns the column that identifies a job queue, whose JSON arguments would otherwise
 // pass for a payload.

@@ -29,6 +29,15 @@ const (
 // Default is the column name that the relay uses if the variable is unset.
 func (r Role) Default() string { return strings.ToLower(string(r)) }
 
+func (r Role) variable() string { return "OUTBOX_COLUMN_" + string(r) }
+
+const (
+	explicitPayloadNames = "payload eventpayload messagepayload payloadjson jsonpayload"
+	payloadNames         = explicitPayloadNames + " body messagebody eventbody bodyjson content eventcontent " +
+		"messagecontent eventdata messagedata data serializedevent serializedpayload serializeddata serializedmessage " +
+		"eventjson jsondata datajson json value messagevalue recordvalue kafkavalue kafkapayload contents message event envelope document"
+)
+
 // rule matches a column to a role by name and by type or content.
 type rule struct {
 	role  Role
@@ -60,9 +69,7 @@ func rules() []rule {
 		{Topic, "topic topicname kafkatopic kafkatopicname destinationtopic targettopic eventtopic messagetopic destination destinationname", Column.fitsTopic},
 		{PartitionKey, "partitionkey kafkakey kafkapartitionkey messagekey recordkey eventkey orderingkey shardingkey shardkey key",
 			Column.fitsRecordKey},
-		{Payload, "payload eventpayload messagepayload payloadjson jsonpayload body messagebody eventbody bodyjson content eventcontent " +
-			"messagecontent eventdata messagedata data serializedevent serializedpayload serializeddata serializedmessage " +
-			"eventjson jsondata datajson json value messagevalue recordvalue kafkavalue kafkapayload contents message event envelope document", Column.fitsPayload},
+		{Payload, payloadNames, Column.fitsPayload},
 		{EventType, "eventtype eventname eventtypename eventkind eventclass payloadtype messagetype messagename messagetypename " +
 			"datatype typename type kind name event messageclass action eventaction operation", Column.fitsTypeName},
 		{AggregateType, "aggregatetype aggregatename aggregatekind aggregate aggregateroottype aggregateroot aggregateclass " +
@@ -101,6 +108,15 @@ func (c Column) fitsPayload() bool {
 	return c.is(json, binary) || c.is(text) && c.Values == nil && (length == nil || len(length[1]) > 3)
 }
 
+// fitsShortPayload accepts a varchar of any length. The relay publishes it, but a short one more often holds something else.
+func (c Column) fitsShortPayload() bool {
+	return c.Values == nil && strings.HasPrefix(c.Type, "character varying")
+}
+
+func (c Column) holdsJSONText() bool {
+	return c.is(text) && len(c.samples()) > 0 && isObject(c.samples()[0])
+}
+
 var shortText = regexp.MustCompile(`^character(?: varying)?\((\d+)\)$`)
 
 // fitsHeaders reports whether every sampled value is a JSON object or empty.
@@ -134,13 +150,31 @@ var validTopic = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompil
 // commonPrefixes are prefixes that some schemas put on every column name.
 var commonPrefixes = []string{"outboxmessage", "outboxevent", "outbox", "domainevent", "integrationevent", "event", "message", "msg", "kafka", "evt"}
 
-// nameVariants returns the normalised name, followed by its forms without a common prefix.
-func nameVariants(name string) []string {
-	all := []string{normalise(name)}
+// nameVariants returns the normalised name, followed by its forms without a zone or a common prefix. For a
+// timestamp, it adds each form with "at" in place of an ending such as "date".
+func (c Column) nameVariants() []string {
+	all := []string{normalise(c.Name), c.nameWithoutZone()}
 	for _, b := range commonPrefixes {
-		if rest, ok := strings.CutPrefix(all[0], b); ok && len(rest) > 1 {
+		if rest, ok := strings.CutPrefix(c.nameWithoutZone(), b); ok && len(rest) > 1 {
 			all = append(all, rest)
 		}
 	}
+
+	if c.is(timestamp) {
+		for _, name := range all[1:] {
+			all = append(all, timeEnding.ReplaceAllString(name, "at"))
+		}
+	}
 	return all
+}
+
+var timeEnding = regexp.MustCompile(`(on|date|time|datetime|timestamp|ts)$`)
+
+// nameWithoutZone returns the normalised name, without the "utc" in that of a timestamp such as SentAtUtc.
+func (c Column) nameWithoutZone() string {
+	name := normalise(c.Name)
+	if !c.is(timestamp) {
+		return name
+	}
+	return strings.TrimPrefix(strings.TrimSuffix(name, "utc"), "utc")
 }

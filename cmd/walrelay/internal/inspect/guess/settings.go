@@ -183,6 +183,9 @@ func (g *guesser) stateSettings() []Setting {
 		question += fmt.Sprintf(" If unset, only %s is used.", g.result.PublishedColumn)
 	} else {
 		pending()
+		if len(s.pending) == 0 { // the preview takes the first suggestion of both questions
+			s.choices = slices.Concat(s.choices[1:], s.choices[:1])
+		}
 	}
 
 	add(question, "OUTBOX_PUBLISHED", each(s.choices)...)
@@ -229,11 +232,12 @@ func (g *guesser) askAfterPublish(add func(question, name string, values ...stri
 
 	add(question+" keep leaves them, and needs RELAY_MODE=wal.", "RELAY_AFTER_PUBLISH", "delete", "keep")
 	if g.library.afterPublish == "" && len(times) == 0 {
-		g.problemUnless("RELAY_AFTER_PUBLISH", anyValue,
-			"no column tracks publishing: set RELAY_AFTER_PUBLISH, or add one with walrelay migrate mark, and apply the settings that it prints. "+
-				"If no relay has run yet, and another publisher has sent the existing rows, also set RELAY_EXISTING_ROWS=skip", "", "")
+		g.problemUnless("RELAY_AFTER_PUBLISH", anyValue, untracked, "", "")
 	}
 }
+
+const untracked = "no column tracks publishing: set RELAY_AFTER_PUBLISH, or add one with walrelay migrate mark, and apply the settings that it prints. " +
+	"If no relay has run yet, and another publisher has sent the existing rows, also set RELAY_EXISTING_ROWS=skip"
 
 // libraryState returns the library's status column and values, if the table has that column.
 func (g *guesser) libraryState() (state, bool) {

@@ -1,9 +1,11 @@
 package guess
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -112,8 +114,9 @@ func (t *Table) pendingValue(c Column, all []string) (value, why string) {
 		return literal, "its default is " + literal
 	}
 
+	// An index can also select the published rows, for a cleanup. A word reveals that, but a number does not.
 	for _, i := range t.Indexes {
-		if v, ok := equals(i.Where, c.Name); ok && !oneOf(normalise(v), publishedWords) {
+		if v, ok := equals(i.Where, c.Name); ok && !oneOf(normalise(v), publishedWords) && !isNumber(v) {
 			return v, "a partial index selects " + v
 		}
 	}
@@ -128,7 +131,7 @@ func (t *Table) pendingValue(c Column, all []string) (value, why string) {
 // verb returns the table's word for publishing, such as "sent" if it has a sent_at column.
 func (t *Table) verb() string {
 	for _, c := range t.Columns {
-		name := strings.TrimSuffix(strings.TrimSuffix(normalise(c.Name), "at"), "on")
+		name := strings.TrimSuffix(strings.TrimSuffix(c.nameWithoutZone(), "at"), "on")
 		if c.fitsPublishedAt() && oneOf(name, publishedWords) {
 			return name
 		}
@@ -146,16 +149,21 @@ func (c Column) candidateStates(pending, done, verb string) []string {
 		}
 	}
 
-	if len(all) > 0 {
-		return all
-	}
 	if c.class() == integer {
-		return []string{"1", "2"}
+		return c.candidateNumbers(all, pending)
+	}
+
+	// If both states are unknown, each needs a value of its own.
+	if len(all) > 1 || (len(all) == 1 && pending+done != "") {
+		return all
 	}
 
 	usual := []string{verb, "published", "sent", "processed"}
-	if pending == "" && done != "" {
+	switch {
+	case pending == "" && done != "":
 		usual = []string{"pending", "new"}
+	case pending == "":
+		usual = []string{"pending", verb, "new", "sent"}
 	}
 
 	known := pending + done
@@ -174,6 +182,22 @@ func (c Column) candidateStates(pending, done, verb string) []string {
 	}
 
 	return all
+}
+
+// candidateNumbers lists numbers in their own order, because how often one occurs does not reveal its meaning.
+// Unless a constraint lists them all, it adds the first constants of an enum.
+func (c Column) candidateNumbers(known []string, pending string) []string {
+	if c.Values == nil || len(known) == 0 {
+		known = append(known, "0", "1", "2")
+	}
+
+	slices.SortFunc(known, func(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) })
+	return slices.DeleteFunc(slices.Compact(known), func(v string) bool { return v == pending })
+}
+
+func isNumber(s string) bool {
+	_, err := strconv.Atoi(s)
+	return err == nil
 }
 
 // bestMatch returns the value that matches the earliest of words, ignoring exclude.

@@ -16,6 +16,8 @@ type Table struct {
 	Columns []Column
 	Indexes []Index
 	Checks  []string // multi-column CHECK constraints
+
+	Given map[string]string // the user's settings, by variable
 }
 
 // Column is a table column. Type is the output of format_type, using the base type of a domain.

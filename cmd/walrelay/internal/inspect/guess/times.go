@@ -14,7 +14,7 @@ const unrelatedTimes = "until retry retryat attemptat tryat expiresat expireat e
 // name, for example in another language.
 func (g *guesser) unknownTimes() (names []string) {
 	for _, c := range g.table.Columns {
-		if c.fitsPublishedAt() && !g.isMapped(c.Name) && !hasSuffix(normalise(c.Name), strings.Fields(unrelatedTimes)...) {
+		if c.fitsPublishedAt() && !g.isMapped(c.Name) && !hasSuffix(c.nameWithoutZone(), strings.Fields(unrelatedTimes)...) {
 			names = append(names, c.Name)
 		}
 	}

@@ -45,6 +45,9 @@ func (g *guesser) addWarnings() {
 // warnFilter states which rows the proposed settings exclude.
 func (g *guesser) warnFilter() {
 	switch {
+	case g.result.Undecided:
+		g.warn("The table does not show which status means pending. " +
+			"Look that up in the application, set OUTBOX_PENDING and OUTBOX_PUBLISHED, and inspect the table again.")
 	case len(g.result.Pending) > 0:
 		g.warn("Only rows that match OUTBOX_PENDING=%s are published. Check that the application inserts every event in that state.",
 			formatConditions(g.result.Pending...))
@@ -63,7 +66,7 @@ func (g *guesser) warnAlternatives() {
 		for _, c := range g.table.Columns {
 			f := g.findings[c.Name]
 			switch {
-			case f.Roles != "" || f.Evidence != "" || !oneOf(normalise(c.Name), r.names):
+			case f.Roles != "" || f.Evidence != "" || !oneOf(c.nameWithoutZone(), r.names):
 			case r.fits(c):
 				f.Evidence = "could also be the " + r.role.label()
 				if slices.Contains([]Role{Payload, PartitionKey, AggregateID, PublishedAt}, r.role) {
@@ -94,7 +97,7 @@ func (g *guesser) warnUnmapped() {
 		f := g.findings[c.Name]
 		name := normalise(c.Name)
 		switch {
-		case f.Roles != "" || f.Evidence == ignoredByDebezium:
+		case f.Roles != "" || f.Evidence == ignoredByDebezium || f.Evidence == overridden:
 		case c.is(timestamp, integer, other) && dueTimeName.MatchString(name):
 			f.Evidence = "looks like a due time"
 			g.warn("%s looks like a due time, but rows are published at once. The relay cannot delay events.", c.Name)

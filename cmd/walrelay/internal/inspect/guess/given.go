@@ -1,0 +1,171 @@
+package guess
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"walrelay/decoder"
+	"walrelay/internal/store/rowstatus"
+)
+
+const overridden = "overridden by a setting"
+
+// followGiven replaces guesses with the user's settings, so that the report describes what the relay would
+// do. It runs after the settings are proposed, which thus stay those of the table alone. A setting that
+// does not fit the table is left to the relay's own checks.
+func (g *guesser) followGiven() {
+	for _, r := range roleOrder {
+		g.followColumn(r)
+	}
+
+	if pending := g.givenConditions("OUTBOX_PENDING"); pending != nil {
+		g.result.Pending = pending
+		g.withdrawSuggestions("OUTBOX_PUBLISHED", pending)
+	}
+
+	published := g.givenConditions("OUTBOX_PUBLISHED")
+	if published != nil {
+		// The status is the column that the pending rows are selected by. The others, such as a lease, are only reset.
+		status := slices.IndexFunc(published, func(c Condition) bool {
+			return slices.ContainsFunc(g.result.Pending, func(p Condition) bool { return p.Column == c.Column })
+		})
+		g.result.Published = &published[max(status, 0)]
+		g.withdrawSuggestions("OUTBOX_PENDING", published)
+	}
+
+	g.result.PublishedColumn = g.roles[PublishedAt].column
+	if g.has(PublishedAt) {
+		g.addStateColumn(g.result.PublishedColumn)
+	}
+
+	if published != nil || (g.has(PublishedAt) && g.table.Given[PublishedAt.variable()] != "") {
+		g.withdrawAfterPublish()
+	}
+}
+
+// givenColumn returns the column that the user's setting maps a role to, if the table has it.
+func (g *guesser) givenColumn(r Role) (columnPath, bool) {
+	var columns []decoder.Column
+	for _, c := range g.table.Columns {
+		columns = append(columns, decoder.Column{Name: c.Name})
+	}
+
+	value := g.table.Given[r.variable()]
+	at, _ := decoder.Locate(columns, value)
+	if at < 0 {
+		return columnPath{}, false
+	}
+	return columnPath{columns[at].Name, strings.TrimPrefix(value, columns[at].Name)}, true
+}
+
+func (g *guesser) followColumn(r Role) {
+	given, found := g.givenColumn(r)
+	unmapped := g.table.Given[r.variable()] == decoder.None && r != ID && r != Payload
+	if (!found && !unmapped) || given == g.roles[r] {
+		return
+	}
+
+	for _, f := range g.findings {
+		labels := strings.Split(f.Roles, ", ")
+		if at := slices.Index(labels, r.label()); at >= 0 {
+			f.Roles = strings.Join(slices.Delete(labels, at, at+1), ", ")
+			if f.Roles == "" {
+				f.Evidence = overridden
+			}
+		}
+	}
+
+	g.roles[r] = given
+	g.noteGiven(r.variable())
+
+	switch {
+	case found:
+		g.assign(r, given.column, given.fields, "")
+		g.findings[given.column].Evidence = r.variable()
+	case r == EventID && g.has(ID):
+		g.findings[g.roles[ID].column].Roles += ", event id"
+	}
+}
+
+// givenConditions returns the terms of OUTBOX_PENDING or OUTBOX_PUBLISHED, and maps their columns. It returns
+// nil if the setting is empty or invalid, or names a column that the table lacks.
+func (g *guesser) givenConditions(variable string) (all []Condition) {
+	states, _ := rowstatus.Parse(g.table.Given[variable]) // the preview reports errors
+	for _, s := range states {
+		c, ok := g.table.column(s.Name)
+		if !ok {
+			return nil
+		}
+		for _, value := range s.Values {
+			all = append(all, Condition{c.Name, c.printed(value)})
+		}
+	}
+
+	for _, s := range states {
+		g.addStateColumn(s.Name)
+		if f := g.findings[s.Name]; f.Roles == "" || f.Roles == "state" {
+			f.Roles = "state"
+			f.Evidence = variable
+		}
+	}
+
+	if all != nil {
+		g.noteGiven(variable)
+	}
+	return all
+}
+
+// printed returns a value of a setting as a cast of the column to text prints it.
+func (c Column) printed(value *string) string {
+	if value == nil {
+		return Null
+	}
+
+	switch n, err := strconv.ParseInt(*value, 10, 64); {
+	case c.is(boolean):
+		return strconv.FormatBool(oneOf(strings.ToLower(*value), "t tr tru true y ye yes on 1"))
+	case c.is(integer) && err == nil:
+		return strconv.FormatInt(n, 10)
+	}
+	return *value
+}
+
+func (g *guesser) addStateColumn(name string) {
+	if !slices.Contains(g.result.StateColumns, name) {
+		g.result.StateColumns = append(g.result.StateColumns, name)
+	}
+}
+
+// noteGiven lists a setting that the report depends on, unless it is among the proposed or the open ones.
+func (g *guesser) noteGiven(name string) {
+	value := g.table.Given[name]
+	if !slices.ContainsFunc(g.result.Settings, func(s Setting) bool { return s.Name == name && (s.Question != "" || s.Value == value) }) {
+		g.result.Settings = append(g.result.Settings, alreadySet(name, value))
+	}
+}
+
+// withdrawSuggestions removes from an open question the states that the user has given the opposite meaning.
+func (g *guesser) withdrawSuggestions(name string, taken []Condition) {
+	for i, s := range g.result.Settings {
+		if s.Name != name || s.Question == "" {
+			continue
+		}
+
+		values := slices.DeleteFunc(append([]string{s.Value}, s.Alternatives...), func(value string) bool {
+			return slices.ContainsFunc(taken, func(c Condition) bool { return formatConditions(c) == value })
+		})
+		if len(values) > 0 {
+			g.result.Settings[i].Value = values[0]
+			g.result.Settings[i].Alternatives = values[1:]
+		}
+	}
+}
+
+// withdrawAfterPublish removes the advice for a table that does not track publishing.
+func (g *guesser) withdrawAfterPublish() {
+	g.result.Problems = slices.DeleteFunc(g.result.Problems, func(p Problem) bool { return p.Text == untracked })
+	g.result.Settings = slices.DeleteFunc(g.result.Settings, func(s Setting) bool {
+		return g.table.Given[s.Name] == "" && (s.Name == "RELAY_AFTER_PUBLISH" || s.Name == "RELAY_MODE")
+	})
+}

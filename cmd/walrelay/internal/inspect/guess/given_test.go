@@ -1,0 +1,88 @@
+package guess
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// summary prints what a guess says about the columns and the rows.
+func summary(g Guess) string {
+	var all strings.Builder
+	for _, f := range g.Columns {
+		fmt.Fprintf(&all, "[%s: %s]\n", f.Column, f.Roles)
+	}
+	for _, p := range g.Problems {
+		fmt.Fprintln(&all, p.Text)
+	}
+	return all.String() + formatSettings(g) + strings.Join(g.Warnings, "\n") + g.Refused
+}
+
+func TestGuessesAndGivenSettings(t *testing.T) {
+	const timestamp = " timestamp with time zone"
+	const short = " character varying(255)"
+	for _, c := range []struct {
+		name, given  string
+		columns      []string
+		want, absent []string
+	}{
+		{name: "short payload", columns: []string{"payload" + short, "extra jsonb"}, want: []string{"[payload: payload]", "[extra: ]"}},
+		{name: "XML payload", columns: []string{"payload xml"}, want: []string{"no payload column"}},
+		{name: "short body", columns: []string{"event" + short, "body" + short}, want: []string{"[body: payload]", "[event: event type]", "body is assumed"}},
+		{name: "short JSON", columns: []string{"wire" + short + " | seen={}", "note" + short + " | seen=x"}, want: []string{"[wire: payload]"}},
+		{name: "short message and JSON", columns: []string{"message" + short, "stuff jsonb"}, want: []string{"[stuff: payload]"}},
+		{name: "unrecognized payload", columns: []string{"wire" + short}, want: []string{"set OUTBOX_COLUMN_PAYLOAD"}},
+		{name: "given payload", given: "OUTBOX_COLUMN_PAYLOAD=wire", columns: []string{"wire" + short}, want: []string{"\nOUTBOX_COLUMN_PAYLOAD=wire\n"}},
+		{name: "ambiguous payload", given: "OUTBOX_COLUMN_PAYLOAD=after.body", columns: []string{"before jsonb", "after jsonb"},
+			want: []string{"[after: payload]", "\nOUTBOX_COLUMN_PAYLOAD=after.body\n"}},
+
+		{name: "UTC names", columns: []string{"payload jsonb", "SentAtUtc" + timestamp, "OccurredAtUtc" + timestamp + " | notnull", "AbandonedAtUtc" + timestamp},
+			want: []string{"[SentAtUtc: published at]", "[OccurredAtUtc: created at]", "\nOUTBOX_PENDING=SentAtUtc,AbandonedAtUtc\n"}},
+		{name: "other endings", columns: []string{"payload jsonb", "utc_dispatched_date_time" + timestamp}, want: []string{"_time: published at]"}},
+		{name: "two UTC names", columns: []string{"payload jsonb", "SentAtUtc" + timestamp, "ProcessedAt" + timestamp, "Created" + timestamp},
+			want: []string{"SentAtUtc could also be"}},
+		{name: "unrelated UTC names", columns: []string{"payload jsonb", "LockedUntilUtc" + timestamp, "SendAtUtc" + timestamp + " | notnull"},
+			absent: []string{"PUBLISHED_AT=LockedUntilUtc", "published at]"}},
+
+		{name: "number", columns: []string{"payload jsonb", "status smallint | notnull seen=1"},
+			want: []string{"# OUTBOX_PENDING=status=0 | status=1 | status=2\n", "# OUTBOX_PUBLISHED=status=1 | status=2 | status=0\n", "does not show which"}},
+		{name: "number in an index", columns: []string{"payload jsonb", "status smallint | notnull only=(status~=~1)"}, absent: []string{"\nOUTBOX_PENDING"}},
+		{name: "one code", columns: []string{"payload jsonb", "status text | notnull seen=S"},
+			want: []string{"# OUTBOX_PENDING=status=S | status=PENDING", "# OUTBOX_PUBLISHED=status=PENDING"}},
+		{name: "given pending number", given: "OUTBOX_PENDING=status=1", columns: []string{"payload jsonb", "status smallint | notnull seen=1"},
+			want: []string{"# OUTBOX_PUBLISHED=status=2 | status=0\n", "match OUTBOX_PENDING=status=1 "}, absent: []string{"does not show which"}},
+		{name: "given published number", given: "OUTBOX_PUBLISHED=status=0", columns: []string{"payload jsonb", "status smallint | notnull seen=1"},
+			want: []string{"# OUTBOX_PENDING=status=1 | status=2\n"}},
+		{name: "given status", given: "OUTBOX_PENDING=status=RETRY", columns: []string{"payload jsonb", "status text | values=NEW,RETRY,SENT"},
+			want: []string{"\nOUTBOX_PENDING=status=NEW\n", "# OUTBOX_PENDING=status=RETRY\n", "match OUTBOX_PENDING=status=RETRY "}},
+		{name: "unrecognized status", given: "OUTBOX_PENDING=fertig=f OUTBOX_PUBLISHED=fertig=t", columns: []string{"payload jsonb", "fertig boolean"},
+			want: []string{"[fertig: state]", "match OUTBOX_PENDING=fertig=false "}, absent: []string{"no column tracks", "RELAY_AFTER_PUBLISH"}},
+		{name: "given timestamp", given: "OUTBOX_COLUMN_PUBLISHED_AT=enviado", columns: []string{"payload jsonb", "enviado" + timestamp, "sent_at" + timestamp},
+			want: []string{"[enviado: published at]", "[sent_at: ]", "enviado is assumed to be NULL"}},
+		{name: "given key", given: "OUTBOX_COLUMN_AGGREGATE_ID=customer", columns: []string{"payload jsonb", "customer text"},
+			want: []string{"[customer: aggregate id]", "# OUTBOX_COLUMN_AGGREGATE_ID=customer\n"}, absent: []string{"have no key"}},
+		{name: "unmapped event id", given: "OUTBOX_COLUMN_EVENT_ID=-", columns: []string{"payload jsonb", "event_id uuid | notnull unique"},
+			want: []string{"[id: row id, event id]", "[event_id: ]"}},
+		{name: "another table's settings", given: "OUTBOX_COLUMN_PAYLOAD=body OUTBOX_PENDING=state=0", columns: []string{"payload jsonb", "sent_at" + timestamp},
+			want: []string{"[payload: payload]", "sent_at is assumed to be NULL"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			table := describe(t, "outbox", slices.Insert(c.columns, 0, "id bigint | pk serial")...)
+			table.Given = map[string]string{}
+			for setting := range strings.FieldsSeq(c.given) {
+				name, value, _ := strings.Cut(setting, "=")
+				table.Given[name] = value
+			}
+
+			g := Of(table)
+			g.Answer(table.Given)
+			got := summary(g)
+			for _, text := range slices.Concat(c.want, c.absent) {
+				if want := slices.Contains(c.want, text); strings.Contains(got, text) != want {
+					t.Errorf("%q should appear: %t\n%s", text, want, got)
+				}
+			}
+		})
+	}
+}
