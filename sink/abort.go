@@ -14,6 +14,11 @@ import (
 // abort ends a failed transaction, or one with an unknown outcome. It moves the queued entries to
 // txs.open so that they fail too, and returns the first error since Resume for all their Ackers.
 func (txs *transactions) abort(ctx context.Context, err error) error {
+	// Aborted records use up the quota too, so a transaction of this size might never commit.
+	if errors.Is(err, errOverQuota) && txs.failure() == nil {
+		txs.pacing.timedOut()
+	}
+
 	txs.fail(err)
 	_, _ = txs.take(math.MaxInt)
 

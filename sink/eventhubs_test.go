@@ -112,6 +112,46 @@ func TestBacklogDrainsInOrderUnderAnEventHubsQuota(t *testing.T) {
 	})
 }
 
+// An aborted transaction uses up the quota too, so transactions must shrink until one fits.
+func TestTransactionsShrinkUnderAnEventHubsQuota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k, dialer := startVirtualEventHubs(t)
+		k.create(t, "t", 1, map[string]string{"max.message.bytes": "20000"})
+		k.limitIngress(100_000)
+		p := start(t, k, func(c *Config) { asEventHubs(c); c.Transactional = true }, dialer)
+
+		const records = 50
+		for rounds := 0; ; rounds++ {
+			next := int(p.resume(t, "shard").Position.XID) + 1
+			if next > records {
+				break
+			}
+			if rounds == 30 {
+				t.Fatalf("only %d records are committed", next-1)
+			}
+
+			to := &saver{acks: newAcks()}
+			for token := next; token <= records; token++ {
+				if err := p.offer(to, uint64(token), router.Record{Topic: "t", Value: make([]byte, 10_000)}); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			for _, err := range to.wait(t, records+1-next) {
+				if Classify(err) != Session || !strings.Contains(err.Error(), "throughput units") {
+					t.Fatalf("a record failed with class %v: %v", Classify(err), err)
+				}
+			}
+			time.Sleep(time.Second)
+		}
+
+		k.limitIngress(0)
+		if _, err := p.Resume(t.Context(), "shard"); err == nil || !strings.Contains(err.Error(), "throughput units") {
+			t.Errorf("Resume over the quota returned %v", err)
+		}
+	})
+}
+
 func TestProduceTimeout(t *testing.T) {
 	for want, change := range map[int32]func(*Config){10_000: nil, 30_000: asEventHubs} {
 		synctest.Test(t, func(t *testing.T) {

@@ -58,7 +58,7 @@ func (p *pacing) congested() {
 	p.congestedAt = time.Now()
 }
 
-// timedOut shrinks the limit after a transaction has exceeded transactionTimeout.
+// timedOut shrinks the limit after a transaction has exceeded transactionTimeout, or a quota of Event Hubs.
 func (p *pacing) timedOut() {
 	p.congested()
 	p.limit = max(p.limit/2, minTransactionBytes)

@@ -372,7 +372,8 @@ func (txs *transactions) commitCheckpoint(ctx context.Context) error {
 	size := len(txs.encoded)
 	record := &kgo.Record{Topic: checkpointTopic, Key: []byte(txs.id()), Value: txs.encoded}
 	txs.produce(client, record, func(_ *kgo.Record, err error) {
-		if err != nil && !isFenced(err) {
+		err = txs.p.checkQuota(err)
+		if err != nil && !isFenced(err) && !errors.Is(err, errOverQuota) {
 			// Use %v, not %w: a wrapped Kafka error could be classified as the fault of an event,
 			// which would then be dead-lettered.
 			err = fmt.Errorf("write the checkpoint to topic %s: %v: check that the relay's user has Write on it, and that it accepts %d bytes",
