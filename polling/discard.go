@@ -15,7 +15,7 @@ import (
 	"walrelay/internal/store/table"
 )
 
-// discard applies discard requests, one range at a time. As a delivery.Release, it does that while the session reads rows.
+// discard applies discard requests, one range at a time. As a delivery.BackgroundRetry, it does that while the session reads rows.
 // It need not divert a topic, because the session keeps the keys blocked, and the next one publishes the rows that waited.
 type discard struct {
 	source *Source
@@ -38,9 +38,9 @@ func (s *Source) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.I
 	}
 
 	keysFit := !letters.Buffer.BlocksKeys() || survey.Count(deadletter.OpenRows) <= int(letters.KeyLimit)
-	if rows > deadletter.RangeRows && keysFit && letters.Diversion.AllowsRelease() {
+	if rows > deadletter.RangeRows && keysFit && letters.Diversion.AllowsBackgroundRetry() {
 		s.Shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
-		letters.Diversion.StartRelease(d, nil)
+		letters.Diversion.StartBackgroundRetry(d, nil)
 		return nil
 	}
 
@@ -86,9 +86,9 @@ func (d *discard) removeOutboxRows(ctx context.Context, store deadletter.Store, 
 	return store.MarkDiscardedRows(ctx, conn, d.info, d.schema, r)
 }
 
-func (d *discard) Step(_, abortCtx context.Context, host delivery.ReleaseHost) (_ delivery.ReleaseStatus, err error) {
+func (d *discard) Step(_, abortCtx context.Context, host delivery.RetryHost) (_ delivery.RetryStatus, err error) {
 	if len(d.ranges) == 0 {
-		return delivery.ReleaseFinished, nil
+		return delivery.RetryFinished, nil
 	}
 
 	if d.conn == nil {
@@ -112,7 +112,7 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.ReleaseHost) (
 	}
 	letters.SetRows(letters.Rows() - (d.rows - before))
 	d.ranges = d.ranges[1:]
-	return delivery.ReleaseAdvanced, nil
+	return delivery.RetryAdvanced, nil
 }
 
 func (d *discard) Close() {

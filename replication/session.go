@@ -72,16 +72,16 @@ type session struct {
 	*scope
 
 	// Owned by the stream goroutine.
-	wire         *walsender.Stream
-	assembler    *walsender.Assembler // all messages that are acted on are read through it
-	decoder      *decoder.Decoder
-	window       *delivery.Window // produces the rows that tracker accounts for
-	backPressure delivery.BackPressure
-	txn          txn
-	feedback     feedback
-	shutdown     shutdown
-	releasing    releasing
-	lookup       lookup
+	wire          *walsender.Stream
+	assembler     *walsender.Assembler // all messages that are acted on are read through it
+	decoder       *decoder.Decoder
+	window        *delivery.Window // produces the rows that tracker accounts for
+	backPressure  delivery.BackPressure
+	txn           txn
+	feedback      feedback
+	shutdown      shutdown
+	retrySchedule retrySchedule
+	lookup        lookup
 
 	// Shared by the goroutines.
 	tracker   *checkpoint.Tracker
@@ -140,7 +140,7 @@ func (s *session) run(stopCtx, abortCtx context.Context, settler *settling) erro
 	s.shutdown.requested = stopCtx.Done()
 	s.lookup.ctx = abortCtx
 	defer s.lookup.close()
-	defer s.scheduleRelease(stopCtx, abortCtx)()
+	defer s.scheduleBackgroundRetry(stopCtx, abortCtx)()
 
 	settleCtx, stop := context.WithCancel(abortCtx)
 	var group errgroup.Group

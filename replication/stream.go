@@ -49,7 +49,7 @@ func (s *session) endStream(abortCtx context.Context, err error) error {
 	case errors.Is(err, errEnded):
 		return s.shutdown.err
 	case abortCtx.Err() != nil:
-		return delivery.Leaving(delivery.IsUnconfirmed(err), abortCtx.Err()) // err can be that of a release
+		return delivery.Leaving(delivery.IsUnconfirmed(err), abortCtx.Err()) // err can be that of a background retry
 	case errors.Is(err, delivery.ErrCutover):
 		return s.stopAt()
 	case errors.As(err, &skip):
@@ -115,8 +115,8 @@ func (s *session) step() error {
 	if s.hasFinishedReading() {
 		return s.shutDown()
 	}
-	if s.releasing.due.Load() && s.shutdown.since.IsZero() {
-		return s.stepRelease()
+	if s.retrySchedule.due.Load() && s.shutdown.since.IsZero() {
+		return s.stepBackgroundRetry()
 	}
 	if !s.hasRoom() {
 		s.backPressure.WarnIfBlocked(s.log, s.shared.Publisher.Waiting(), s.tracker.InFlight())

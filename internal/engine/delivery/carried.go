@@ -22,5 +22,5 @@ type Carried struct {
 // harmless if they are outdated. They are never cleared, or relays that take turns would each find the work and never do it.
 type Hints struct {
 	Missed    []string // ids of pending rows that the stream never delivered
-	Remainder bool     // a background release has left its last dead letters to the next session
+	Remainder bool     // a background retry has left its last dead letters to the next session
 }

@@ -29,7 +29,7 @@ type DeletionCheck struct {
 func (c *DeletionCheck) Run(ctx context.Context, conn *pgx.Conn, o *table.Outbox, letters *DeadLetters) error {
 	rows := letters.Rows() // first, so that a dead letter that is being added is not taken for a written one
 	keys, unwritten := letters.Buffer.Counts()
-	if keys == 0 || letters.Diversion.Release != nil { // a release completes dead letters, and ends with a restart
+	if keys == 0 || letters.Diversion.BackgroundRetry != nil { // a background retry completes dead letters, and ends with a restart
 		return nil
 	}
 	if c.since.IsZero() {

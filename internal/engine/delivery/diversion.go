@@ -11,17 +11,17 @@ import (
 )
 
 // Diversion holds the topics that the relay has paused by itself, so that they do not delay other
-// topics: those with an unavailable partition, and those whose dead letters are being released.
+// topics: those with an unavailable partition, and those whose dead letters are being retried.
 // Their new rows go to the dead-letter table, after the older ones.
 //
 // The set is fixed for a session and is not stored. That is safe because every session either
-// publishes a topic's releasable dead letters before it reads rows, or diverts the topic again.
+// retries a topic's publishable dead letters before it reads rows, or diverts the topic again.
 type Diversion struct {
 	// Replays is whether the stream starts with rows that were polled, and may publish some of them again.
 	Replays bool
 
-	// Release is the session's background release, or nil.
-	Release Release
+	// BackgroundRetry is the session's background retry, or nil.
+	BackgroundRetry BackgroundRetry
 
 	topics  []string
 	enabled atomic.Bool
@@ -37,7 +37,7 @@ func (d *Diversion) Begin(possible bool) (unavailable []string) {
 	d.applied.Store(latest)
 	d.enabled.Store(possible)
 	d.topics = nil
-	d.Release = nil
+	d.BackgroundRetry = nil
 
 	if latest != nil && d.Enabled() {
 		d.topics = *latest
@@ -45,12 +45,12 @@ func (d *Diversion) Begin(possible bool) (unavailable []string) {
 	return d.topics
 }
 
-// AllowsRelease reports whether the session may leave work to a Release.
-func (d *Diversion) AllowsRelease() bool { return d.Enabled() && !d.Replays }
+// AllowsBackgroundRetry reports whether the session may leave work to a BackgroundRetry.
+func (d *Diversion) AllowsBackgroundRetry() bool { return d.Enabled() && !d.Replays }
 
-// StartRelease diverts the topics of a release for the rest of the session.
-func (d *Diversion) StartRelease(r Release, topics []string) {
-	d.Release = r
+// StartBackgroundRetry diverts the topics of a background retry for the rest of the session.
+func (d *Diversion) StartBackgroundRetry(r BackgroundRetry, topics []string) {
+	d.BackgroundRetry = r
 	d.topics = slices.Concat(d.topics, topics)
 }
 
@@ -67,18 +67,18 @@ func (d *Diversion) SetUnavailable(topics []string) { d.latest.Store(&topics) }
 // Any goroutine may call it.
 func (d *Diversion) Outdated() bool { return d.Enabled() && d.latest.Load() != d.applied.Load() }
 
-// Release publishes or discards a backlog of dead letters in batches, between which the session publishes the
+// BackgroundRetry publishes or discards a backlog of dead letters in batches, between which the session publishes the
 // rows of other topics. It runs on the session's goroutine.
-type Release interface {
+type BackgroundRetry interface {
 	// Step publishes one batch and records it as published. The session must have no record in
 	// flight, and must produce nothing more after an error.
-	Step(stopCtx, abortCtx context.Context, host ReleaseHost) (ReleaseStatus, error)
+	Step(stopCtx, abortCtx context.Context, host RetryHost) (RetryStatus, error)
 	// Close closes the connection, if Step has opened one.
 	Close()
 }
 
-// ReleaseHost is what a Release needs from its session.
-type ReleaseHost struct {
+// RetryHost is what a BackgroundRetry needs from its session.
+type RetryHost struct {
 	Connect func(context.Context) (*pgx.Conn, error)
 
 	// VerifyLock verifies the advisory lock and keeps its connection alive. It may use the
@@ -89,11 +89,11 @@ type ReleaseHost struct {
 	Record checkpoint.Saved
 }
 
-// ReleaseStatus is the result of Release.Step.
-type ReleaseStatus uint8
+// RetryStatus is the result of BackgroundRetry.Step.
+type RetryStatus uint8
 
 const (
-	ReleaseAdvanced ReleaseStatus = iota // more batches are ready
-	ReleaseWaiting                       // the next batch cannot be published yet
-	ReleaseFinished                      // the session must restart; the next publishes the remainder
+	RetryAdvanced RetryStatus = iota // more batches are ready
+	RetryWaiting                     // the next batch cannot be published yet
+	RetryFinished                    // the session must restart; the next publishes the remainder
 )

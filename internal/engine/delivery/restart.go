@@ -18,7 +18,7 @@ const (
 	ReasonSubscriber        = "subscriber"
 	ReasonYielded           = "yielded"
 	ReasonAsked             = "asked"
-	ReasonReleased          = "released"
+	ReasonBackgroundRetry   = "released"
 	ReasonTopicAvailability = "topic_availability"
 	ReasonBlockedKeys       = "blocked_keys"
 	ReasonStateUnlocked     = "state_unlocked"
@@ -30,7 +30,7 @@ const (
 func RestartReasons() []string {
 	return []string{
 		ReasonGap, ReasonProtocol, ReasonSchemaChanged, ReasonSubscriber, ReasonYielded, ReasonAsked,
-		ReasonReleased, ReasonTopicAvailability, ReasonBlockedKeys, ReasonStateUnlocked, ReasonReshard, ReasonLeftKeep,
+		ReasonBackgroundRetry, ReasonTopicAvailability, ReasonBlockedKeys, ReasonStateUnlocked, ReasonReshard, ReasonLeftKeep,
 	}
 }
 
@@ -43,8 +43,8 @@ var (
 	// the request before it reads rows.
 	ErrOperatorRequest = routine(ReasonAsked, "applying an operator request")
 
-	// ErrReleaseFinished ends the diversion of the topics whose dead letters have been released.
-	ErrReleaseFinished = routine(ReasonReleased, "restarting the session to complete the release of dead letters")
+	// ErrBackgroundRetryFinished ends the diversion of the topics whose dead letters have been retried.
+	ErrBackgroundRetryFinished = routine(ReasonBackgroundRetry, "restarting the session to complete the release of dead letters")
 
 	// ErrDiversionOutdated follows a change of the unavailable topics.
 	ErrDiversionOutdated = routine(ReasonTopicAvailability, "restarting the session because the availability of a topic has changed")

@@ -28,7 +28,7 @@ var (
 		pattern: "%CASE%letter_rest%key_unknown%",
 	}
 
-	// queuedIndex omits the poison rows that wait for an operator, so that each batch of a release need not skip them.
+	// queuedIndex omits the poison rows that wait for an operator, so that each batch of a background retry need not skip them.
 	queuedIndex = index{
 		columns:   "letter",
 		predicate: "CASE WHEN letter_done_at IS NULL THEN letter_reason <> 'poison' OR letter_request = 'retry' END",

@@ -15,11 +15,11 @@ import (
 	"walrelay/internal/store/table"
 )
 
-// pendingLimit is how long a release waits for the outbox rows of a batch to be settled.
+// pendingLimit is how long a background retry waits for the outbox rows of a batch to be settled.
 const pendingLimit = 30 * time.Second
 
-// release implements delivery.Release on a connection of its own, or that of its pooled table.
-type release struct {
+// backgroundRetry implements delivery.BackgroundRetry on a connection of its own, or that of its pooled table.
+type backgroundRetry struct {
 	source  *Source
 	info    table.Info
 	schema  deadletter.Schema
@@ -33,16 +33,16 @@ type release struct {
 	waitingSince time.Time // zero unless the next batch has pending outbox rows
 }
 
-// startRelease leaves the publishable dead letters to a background release if they exceed one
-// batch, and reports whether it did. The remainder of a release never starts another, or a busy
+// startBackgroundRetry leaves the publishable dead letters to a background retry if they exceed one
+// batch, and reports whether it did. The remainder of a background retry never starts another, or a busy
 // topic could stay diverted forever.
 //
-// It replaces a background discard, which the session after the release starts again.
-func (s *Source) startRelease(ctx context.Context, conn *delivery.LockedConn, r *release, topics []string, rows int) (bool, error) {
+// It replaces a background discard, which the session after the retry starts again.
+func (s *Source) startBackgroundRetry(ctx context.Context, conn *delivery.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
 	diversion := &s.Shared.DeadLetters.Diversion
 	remainder := s.Shared.Hints.Remainder
 	s.Shared.Hints.Remainder = false
-	if remainder || !diversion.AllowsRelease() || rows <= 1 {
+	if remainder || !diversion.AllowsBackgroundRetry() || rows <= 1 {
 		return false, nil
 	}
 
@@ -58,12 +58,12 @@ func (s *Source) startRelease(ctx context.Context, conn *delivery.LockedConn, r 
 	}
 
 	s.Shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows, "topics", topics)
-	diversion.StartRelease(r, topics)
+	diversion.StartBackgroundRetry(r, topics)
 	return true, nil
 }
 
 // fitsOneBatch reads the first batch, because the stored size of compressed rows says little about their text.
-func (r *release) fitsOneBatch(ctx context.Context, conn *delivery.LockedConn, rows int) (bool, error) {
+func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *delivery.LockedConn, rows int) (bool, error) {
 	reader, err := delivery.NewBatchReader(ctx, conn, r.source.selectPublishable(r.info, r.schema))
 	if err != nil {
 		return false, err
@@ -76,12 +76,12 @@ func (r *release) fitsOneBatch(ctx context.Context, conn *delivery.LockedConn, r
 	return b == nil || !b.More || b.Len() >= rows, nil
 }
 
-func (r *release) Step(stopCtx, abortCtx context.Context, host delivery.ReleaseHost) (delivery.ReleaseStatus, error) {
+func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.RetryHost) (delivery.RetryStatus, error) {
 	err := r.open(abortCtx, host)
 	if err != nil && r.conn == nil && r.fewRows && abortCtx.Err() == nil {
 		r.source.Shared.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
 		r.source.Shared.Hints.Remainder = true
-		return delivery.ReleaseFinished, nil
+		return delivery.RetryFinished, nil
 	}
 	if err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
@@ -103,7 +103,7 @@ func (r *release) Step(stopCtx, abortCtx context.Context, host delivery.ReleaseH
 	s.Shared.DeadLetters.SetRows(s.Shared.DeadLetters.Rows() - int(published))
 
 	r.published += published
-	if status == delivery.ReleaseFinished {
+	if status == delivery.RetryFinished {
 		s.Shared.Hints.Remainder = true
 		s.logPublished(r.published, r.began)
 	}
@@ -111,7 +111,7 @@ func (r *release) Step(stopCtx, abortCtx context.Context, host delivery.ReleaseH
 	return status, nil
 }
 
-func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
+func (r *backgroundRetry) open(ctx context.Context, host delivery.RetryHost) error {
 	if r.conn != nil {
 		return nil
 	}
@@ -131,21 +131,21 @@ func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
 	return err
 }
 
-func (r *release) Close() {
+func (r *backgroundRetry) Close() {
 	if r.conn != nil && !statement.IsShared(r.conn.Conn) {
 		postgres.Close(r.conn.PgConn())
 		r.conn = nil
 	}
 }
 
-func (r *release) publishBatch(stopCtx, abortCtx context.Context) (delivery.ReleaseStatus, error) {
+func (r *backgroundRetry) publishBatch(stopCtx, abortCtx context.Context) (delivery.RetryStatus, error) {
 	p := r.pass.publisher
 	b, err := p.Read(abortCtx, delivery.ArrayLiteral(r.paused))
 	if err != nil {
-		return delivery.ReleaseFinished, err
+		return delivery.RetryFinished, err
 	}
 	if b == nil {
-		return delivery.ReleaseFinished, nil
+		return delivery.RetryFinished, nil
 	}
 
 	pending, err := r.hasPendingOutboxRows(abortCtx, b)
@@ -165,34 +165,34 @@ func (r *release) publishBatch(stopCtx, abortCtx context.Context) (delivery.Rele
 	err = p.AwaitSettled(abortCtx)
 	switch {
 	case b.Window.WithdrewRejected():
-		return delivery.ReleaseAdvanced, err
+		return delivery.RetryAdvanced, err
 	case b.Stuck && !b.Waited:
-		return delivery.ReleaseWaiting, err
+		return delivery.RetryWaiting, err
 	case b.More || b.Deferred():
-		return delivery.ReleaseAdvanced, err
+		return delivery.RetryAdvanced, err
 	default:
-		return delivery.ReleaseFinished, err
+		return delivery.RetryFinished, err
 	}
 }
 
 // postpone waits for pending outbox rows up to pendingLimit. After that it leaves the backlog to the
 // start of the next session, which can publish such dead letters because it reads no rows meanwhile.
-func (r *release) postpone() delivery.ReleaseStatus {
+func (r *backgroundRetry) postpone() delivery.RetryStatus {
 	if r.waitingSince.IsZero() {
 		r.waitingSince = time.Now()
 	}
 	if time.Since(r.waitingSince) < pendingLimit {
-		return delivery.ReleaseWaiting
+		return delivery.RetryWaiting
 	}
 
 	r.source.Shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
 		"possible_cause", "another transaction has locked the rows; see pg_stat_activity")
-	return delivery.ReleaseFinished
+	return delivery.RetryFinished
 }
 
 // hasPendingOutboxRows reports whether the outbox row of a dead letter in the batch may be pending.
 // The host could read that row after its dead letter is published, and would queue it again.
-func (r *release) hasPendingOutboxRows(ctx context.Context, b *delivery.Batch) (bool, error) {
+func (r *backgroundRetry) hasPendingOutboxRows(ctx context.Context, b *delivery.Batch) (bool, error) {
 	if r.source.afterPublish == checkpoint.Keep && r.source.State().Phase != PhasePolling {
 		return false, nil // such a stream settles no rows, and never reopens a dead letter
 	}
@@ -212,14 +212,14 @@ func (r *release) hasPendingOutboxRows(ctx context.Context, b *delivery.Batch) (
 	return len(pending) > 0, err
 }
 
-// stepRelease advances the background release of a polling session, if it has one.
-func (s *session) stepRelease(stopCtx, abortCtx context.Context) (delivery.ReleaseStatus, error) {
-	r := s.shared.DeadLetters.Diversion.Release
+// stepBackgroundRetry advances the background retry of a polling session, if it has one.
+func (s *session) stepBackgroundRetry(stopCtx, abortCtx context.Context) (delivery.RetryStatus, error) {
+	r := s.shared.DeadLetters.Diversion.BackgroundRetry
 	if r == nil || stopCtx.Err() != nil {
-		return delivery.ReleaseWaiting, nil
+		return delivery.RetryWaiting, nil
 	}
 
-	return r.Step(stopCtx, abortCtx, delivery.ReleaseHost{
+	return r.Step(stopCtx, abortCtx, delivery.RetryHost{
 		Connect: func(ctx context.Context) (*pgx.Conn, error) {
 			if statement.IsShared(s.conn.Conn) {
 				return s.conn.Conn, nil

@@ -13,74 +13,74 @@ import (
 
 // After a batch of dead letters, the stream runs for as long as the batch took, within these bounds.
 const (
-	minReleasePause = 10 * time.Millisecond
-	maxReleasePause = 500 * time.Millisecond
+	minRetryPause = 10 * time.Millisecond
+	maxRetryPause = 500 * time.Millisecond
 )
 
-// maxReleaseDelay limits how long the first step waits for the stream to catch up.
-const maxReleaseDelay = 3 * time.Second
+// maxRetryDelay limits how long the first step waits for the stream to catch up.
+const maxRetryDelay = 3 * time.Second
 
-// releasing schedules the steps of a delivery.Release on the stream goroutine.
-type releasing struct {
-	step  func(delivery.ReleaseHost) (delivery.ReleaseStatus, error)
+// retrySchedule schedules the steps of a delivery.BackgroundRetry on the stream goroutine.
+type retrySchedule struct {
+	step  func(delivery.RetryHost) (delivery.RetryStatus, error)
 	timer *time.Timer
 	due   atomic.Bool
 	since time.Time
 }
 
-// scheduleRelease starts the session's background release, if any. The first step is delayed, so
+// scheduleBackgroundRetry starts the session's background retry, if any. The first step is delayed, so
 // that the rows which committed during the restart go first.
-func (s *session) scheduleRelease(stopCtx, abortCtx context.Context) (stop func()) {
-	r := s.shared.DeadLetters.Diversion.Release
+func (s *session) scheduleBackgroundRetry(stopCtx, abortCtx context.Context) (stop func()) {
+	r := s.shared.DeadLetters.Diversion.BackgroundRetry
 	if r == nil {
 		return func() {}
 	}
 
-	s.releasing.step = func(host delivery.ReleaseHost) (delivery.ReleaseStatus, error) {
+	s.retrySchedule.step = func(host delivery.RetryHost) (delivery.RetryStatus, error) {
 		return r.Step(stopCtx, abortCtx, host)
 	}
-	s.releasing.since = time.Now()
+	s.retrySchedule.since = time.Now()
 
-	s.releasing.timer = time.AfterFunc(maxReleasePause, func() {
-		s.releasing.due.Store(true)
+	s.retrySchedule.timer = time.AfterFunc(maxRetryPause, func() {
+		s.retrySchedule.due.Store(true)
 		s.interrupt()
 	})
 	return func() {
-		s.releasing.timer.Stop()
+		s.retrySchedule.timer.Stop()
 		r.Close()
 	}
 }
 
-// stepRelease waits for the stream's records in flight, and then publishes a batch of dead letters.
-func (s *session) stepRelease() error {
+// stepBackgroundRetry waits for the stream's records in flight, and then publishes a batch of dead letters.
+func (s *session) stepBackgroundRetry() error {
 	drained := s.window.Drained()
 	if !drained && s.shared.Publisher.Waiting() == nil {
 		s.window.Flush(false)
 		return s.waitConnected(s.window.Drained, nil)
 	}
 
-	s.releasing.due.Store(false)
-	catchingUp := s.feedback.received < s.origin.walEnd && time.Since(s.releasing.since) < maxReleaseDelay
+	s.retrySchedule.due.Store(false)
+	catchingUp := s.feedback.received < s.origin.walEnd && time.Since(s.retrySchedule.since) < maxRetryDelay
 	if catchingUp || !drained || s.window.Failed() { // the stream continues while records wait for a missing topic
-		s.releasing.timer.Reset(maxReleasePause)
+		s.retrySchedule.timer.Reset(maxRetryPause)
 		return nil
 	}
 
-	host := delivery.ReleaseHost{Connect: s.connectSameServer, VerifyLock: s.verifyWalsender}
+	host := delivery.RetryHost{Connect: s.connectSameServer, VerifyLock: s.verifyWalsender}
 	if record := s.shared.Guarantee.Record(&host.Record); record != nil {
 		s.Save(0, record)
 	}
 
 	began := time.Now()
-	switch status, err := s.releasing.step(host); {
+	switch status, err := s.retrySchedule.step(host); {
 	case err != nil:
 		return err
-	case status == delivery.ReleaseFinished:
-		s.requestRestart(delivery.ErrReleaseFinished)
-	case status == delivery.ReleaseWaiting:
-		s.releasing.timer.Reset(maxReleasePause)
+	case status == delivery.RetryFinished:
+		s.requestRestart(delivery.ErrBackgroundRetryFinished)
+	case status == delivery.RetryWaiting:
+		s.retrySchedule.timer.Reset(maxRetryPause)
 	default:
-		s.releasing.timer.Reset(min(max(time.Since(began), minReleasePause), maxReleasePause))
+		s.retrySchedule.timer.Reset(min(max(time.Since(began), minRetryPause), maxRetryPause))
 	}
 
 	return s.keepStreamAlive()
