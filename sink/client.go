@@ -1,7 +1,6 @@
 package sink
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -97,52 +96,4 @@ func (p *Producer) onClientLog(msg string, keyvals []any) {
 	p.metrics.dataLoss.Add(1)
 	p.log.Error("kafka lost acknowledged records: check for unclean leader elections and lost disks",
 		"topic", logValue[string](keyvals, "topic"), "partition", logValue[int32](keyvals, "partition"))
-}
-
-// replaceClient drains the client and replaces it. A request on forceReplace cuts the wait short
-// and fails the outstanding records.
-//
-// kgo caches each topic's id and batch limit. Purging the topic would refresh both, but also
-// restart its sequence numbers in the same producer epoch. The broker would then acknowledge new
-// batches as duplicates without writing them (observed on Kafka 4.4). A new client gets a new
-// producer id.
-func (p *Producer) replaceClient(ctx context.Context, reason string) error {
-	p.draining.Store(true)
-	defer notify(p.wake) // wakes a caller that got ErrPending during the drain
-	defer p.draining.Store(false)
-	defer p.abandoning.Store(false)
-
-	for forced := false; p.outstanding.Load() > 0 && !forced; {
-		select {
-		case <-p.drained:
-		case <-p.forceReplace:
-			forced = true
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-
-	p.client.Load().Close()
-	for timeout := time.After(promiseTimeout); p.outstanding.Load() > 0; {
-		select {
-		case <-p.drained:
-		case <-timeout:
-			return fmt.Errorf("the kafka client reported no result for %d records: restart walrelay to retry them", p.outstanding.Load())
-		}
-	}
-
-	client, err := p.newClient()
-	if err != nil {
-		return err
-	}
-
-	p.client.Store(client)
-	select {
-	case <-p.forceReplace: // discard a request that concerned the old client
-	default:
-	}
-
-	p.metrics.replaced.Add(1)
-	p.log.Info("kafka client replaced", "reason", reason)
-	return nil
 }

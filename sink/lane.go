@@ -328,7 +328,7 @@ func (l *Lane) Abandon() {
 func (l *Lane) GiveBack() {
 	l.discardQueued(true)
 	if l.records.Load() > 0 {
-		l.s.p.abandoning.Store(true)
+		l.s.p.replacement.abandoning.Store(true)
 		l.s.p.replaceAtOnce()
 	}
 }

@@ -224,8 +224,8 @@ func TestOverdueRequestPostponesAbandoning(t *testing.T) {
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "offline", Err: kerr.NotEnoughReplicas, Count: -1})
 	stuck.send("offline")
 	delayed.send("offline")
-	if err := s.state.replaceClient(s.canceled, "test"); err == nil || s.draining.Load() {
-		t.Fatalf("a canceled replacement returned %v, and draining is %t", err, s.draining.Load())
+	if err := s.state.replaceClient(s.canceled, "test"); err == nil || s.replacement.draining.Load() {
+		t.Fatalf("a canceled replacement returned %v, and draining is %t", err, s.replacement.draining.Load())
 	}
 	eventually(t, "the records are overdue", func() bool { return delayed.Overdue() && s.ages.oldest() >= overdueAge })
 

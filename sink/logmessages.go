@@ -17,6 +17,12 @@ const (
 
 	// This debug message gives the reasons for retries in its field "to"; see parseDebugLog.
 	logProduced = "produced"
+
+	// This message announces a metadata refresh. Its first field contains the other two texts if the previous one
+	// has failed, and if that was for a missing partition; see refreshFailures.
+	logMetadataUpdate   = "metadata update triggered"
+	logInnerErrors      = "inner errors"
+	logMissingPartition = "missing a partition"
 )
 
 // produceLogPattern matches the topics and the retried batches in kgo's "produced" log entry:

@@ -31,6 +31,9 @@ func TestClientHasTheLogMessages(t *testing.T) {
 		`"will_fail"`,
 		logSequenceResetSuffix + `"`,
 		`"` + logProduced + `"`,
+		`"` + logMetadataUpdate + `"`,
+		logInnerErrors,
+		logMissingPartition,
 	} {
 		if !strings.Contains(source.String(), literal) {
 			t.Errorf("franz-go no longer logs %s", literal)

@@ -58,12 +58,12 @@ func (a atLeastOnce) onClientLog(msg string, keyvals []any) {
 }
 
 func (a atLeastOnce) restartStalled() {
-	a.p.abandoning.Store(true)
+	a.p.replacement.abandoning.Store(true)
 	a.p.requestReplace(errStalled.Error())
 }
 
 func (a atLeastOnce) onBrokerError() {
-	a.p.checkID.Store(true)
+	a.p.replacement.checkID.Store(true)
 	notify(a.p.topics.wake)
 }
 

@@ -123,18 +123,18 @@ var errPostponed = errors.New("the replacement of the kafka client is postponed"
 // the records that make no progress for abandonGrace, unless they could still be written.
 func (s *shared) replaceClient(ctx context.Context, reason string) error {
 	p := s.p
-	if len(p.forceReplace) > 0 {
+	if len(p.replacement.force) > 0 {
 		return p.replaceClient(ctx, reason)
 	}
 	if s.risksOrder() {
 		return errPostponed
 	}
 
-	p.draining.Store(true)
+	p.replacement.draining.Store(true)
 	defer notify(p.wake)
-	defer p.draining.Store(false)
+	defer p.replacement.draining.Store(false)
 
-	for left, changed := p.outstanding.Load(), time.Now(); left > 0 && time.Since(changed) < abandonGrace && len(p.forceReplace) == 0; {
+	for left, changed := p.outstanding.Load(), time.Now(); left > 0 && time.Since(changed) < abandonGrace && len(p.replacement.force) == 0; {
 		if timing.Sleep(ctx, drainInterval) != nil {
 			return ctx.Err()
 		}
@@ -144,7 +144,7 @@ func (s *shared) replaceClient(ctx context.Context, reason string) error {
 		}
 	}
 
-	if s.risksOrder() && len(p.forceReplace) == 0 {
+	if s.risksOrder() && len(p.replacement.force) == 0 {
 		return errPostponed
 	}
 

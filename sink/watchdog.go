@@ -87,27 +87,6 @@ func (p *Producer) GiveBack() {
 	}
 }
 
-func (p *Producer) replaceAtOnce() {
-	p.requestReplace("records of the previous session were still unacknowledged")
-	if end := p.cancelLookup.Load(); end != nil {
-		(*end)()
-	}
-}
-
-// lookupContext returns a context that GiveBack cancels. Lookups run on the goroutine that replaces
-// the client, so an unresponsive broker would otherwise delay the replacement.
-func (p *Producer) lookupContext(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, end := context.WithCancel(ctx)
-	p.cancelLookup.Store(&end)
-	if len(p.forceReplace) > 0 { // GiveBack ran before the cancel function was stored
-		end()
-	}
-	return ctx, end
-}
-
-// requestReplace asks topics.run to replace the client without draining it.
-func (p *Producer) requestReplace(reason string) { offer(p.forceReplace, reason) }
-
 var errStalled = errors.New("the kafka client is stalled")
 
 // ping contacts a broker until one responds, so that connectivity is known before the first event.
