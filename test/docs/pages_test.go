@@ -21,6 +21,7 @@ const root = "../.."
 const (
 	readmeWords = 1_400
 	pageWords   = 3_500
+	manualWords = 98_000
 )
 
 // long lists the generated reference pages, which have no length limit.
@@ -64,6 +65,18 @@ func TestPagesAreShort(t *testing.T) {
 		case words > pageWords && !slices.Contains(long, page):
 			t.Errorf("%s has %d words, %d at most: it is about more than one topic", page, words, pageWords)
 		}
+	}
+}
+
+// A limit for each page alone only causes pages to be split. The total is that of wc -w in a UTF-8 locale.
+func TestTheManualIsShort(t *testing.T) {
+	words := 0
+	for _, page := range files(t, "*.md", "docs/*.md", "docs/*/*.md") {
+		words += len(strings.Fields(read(t, page)))
+	}
+
+	if words > manualWords {
+		t.Errorf("the Markdown files of the root and docs/ have %d words, %d at most: leave something out, as CONTRIBUTING.md describes", words, manualWords)
 	}
 }
 
