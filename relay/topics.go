@@ -104,6 +104,9 @@ func (t *topicMonitor) readAwaited(ctx context.Context) error {
 		t.nextRead = began.Add(min(awaitedBackoff*time.Since(began), minTopicRetryDelay))
 		return err
 	})
+
+	// Checking a topic can create it, and a dead letter may be older than ROUTER_TOPIC_ALLOW.
+	t.awaited = slices.DeleteFunc(t.awaited, func(topic string) bool { return !src.pub.router.Allows(topic) })
 	if err == nil && unwritten == 0 {
 		t.readAt = key
 	}

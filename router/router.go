@@ -168,8 +168,10 @@ func (r *Router) native(rec *Record, ev *outbox.Event) error {
 	return nil
 }
 
-// Known returns the topic of ev, ignoring an invalid topic column. It returns "" if no valid topic
-// can be derived, or if the values that determine it were not read.
+// Known returns the topic of ev, ignoring a topic column that is invalid or not allowed. It returns "" if no
+// valid topic can be derived, or if the values that determine it were not read.
+//
+// The result can be outside ROUTER_TOPIC_ALLOW if ev does not name its own topic. Check Allows before you send it to Kafka.
 func (r *Router) Known(ev *outbox.Event) string {
 	if ev.TopicUnread || r.columns.check(ev) != nil {
 		return ""
@@ -177,17 +179,22 @@ func (r *Router) Known(ev *outbox.Event) string {
 
 	ev = r.debezium.prepare(ev)
 	topic, err := r.topic(ev)
-	if err != nil && ev.Topic != nil {
-		without := *ev
-		without.Topic = nil
-		topic, err = r.topic(&without)
+	if err == nil || !r.hasOwnTopic(ev) {
+		return topic
 	}
+
+	without := *ev
+	without.Topic = nil
+	topic, err = r.topic(&without)
 	if err != nil {
 		return ""
 	}
 
 	return topic
 }
+
+// hasOwnTopic reports whether the topic column decides the topic of ev.
+func (r *Router) hasOwnTopic(ev *outbox.Event) bool { return ev.Topic != nil && r.debezium == nil }
 
 // Key returns the value from which Route builds the record key, or nil if the record has none. Events
 // with equal values have equal record keys. The result may alias ev. If ev.KeyUnread is set, it is
@@ -202,9 +209,10 @@ func (r *Router) Key(ev *outbox.Event) []byte {
 	return ev.Key()
 }
 
-// topic returns the event's topic, from the cache if possible.
+// topic returns the event's topic, from the cache if possible. A derived topic that is valid but not
+// allowed is returned together with its error.
 func (r *Router) topic(ev *outbox.Event) (string, error) {
-	if ev.Topic != nil && r.debezium == nil {
+	if r.hasOwnTopic(ev) {
 		if topic, ok := r.topics[topicKey{explicit: string(ev.Topic)}]; ok {
 			return topic, nil
 		}
@@ -240,7 +248,7 @@ func (r *Router) topic(ev *outbox.Event) (string, error) {
 	}
 
 	if err := r.allowed.check(topic); err != nil {
-		return "", err
+		return topic, err
 	}
 
 	r.cacheTopic(topicKey{aggregate: string(ev.AggregateType), event: string(ev.EventType), columns: string(r.key), nullAggregate: ev.AggregateType == nil}, topic)

@@ -161,6 +161,37 @@ func TestTopicAllow(t *testing.T) {
 	}
 }
 
+// Known decides on which topic a dead letter blocks its key. "" means every topic.
+func TestKnownTopicOutsideTheAllowList(t *testing.T) {
+	for _, c := range []struct {
+		format         string
+		aggregate, own any
+		want           string
+	}{
+		{"native", "Invoice", nil, "shop.Invoice"},
+		{"cloudevents", "Invoice", nil, "shop.Invoice"},
+		{"debezium", "Invoice", nil, "shop.Invoice"},
+		{"debezium", "Invoice", "other", "shop.Invoice"}, // this format ignores the column
+		{"native", "In voice", nil, ""},
+		{"native", "Order", "other", "shop.Order"},
+		{"native", "Invoice", "shop.Order", "shop.Order"},
+		{"native", "Invoice", "other", ""},
+		{"native", "Invoice", "shop.Invoice", ""},
+		{"native", "Invoice", "not a topic", ""},
+	} {
+		r := newRouter(t, fromEnv(t, map[string]string{"ROUTER_FORMAT": c.format, "ROUTER_TOPIC": "shop.{aggregate_type}", "ROUTER_TOPIC_ALLOW": "shop.Order"}))
+		ev := outbox.Event{AggregateType: column(c.aggregate), EventType: []byte("created"), Topic: column(c.own)}
+		if got := r.Known(&ev); got != c.want {
+			t.Errorf("%v: known topic %q", c, got)
+		}
+
+		var rec Record
+		if err := r.Route(&ev, &rec); (err == nil) != (c.own == "shop.Order") {
+			t.Errorf("%v: after Known, Route returns topic %q and error %v", c, rec.Topic, err)
+		}
+	}
+}
+
 func TestNoRouteLeadsToTheCheckpointTopic(t *testing.T) {
 	const name, want = "walrelay.checkpoints", "is reserved for the relay's checkpoints"
 	for _, c := range []struct {

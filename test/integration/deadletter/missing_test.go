@@ -137,6 +137,30 @@ func TestTopicAppearsAfterARestart(t *testing.T) {
 	f.Verify(t, without(w.Committed(), 1, 3))
 }
 
+// The check for a missing topic creates it, so it must omit a topic that has left ROUTER_TOPIC_ALLOW.
+func TestUnlistedTopicIsNotCreatedForItsDeadLetters(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("KAFKA_TOPIC_CREATE", "false"), fixture.Set("KAFKA_UNKNOWN_TOPIC_WAIT", "0s"))
+	r := f.Relay(t).Ready(t)
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Oder', 'a', 'Created'), ('Order', 'b', 'Created')")
+	awaitDeadLetters(t, f, "a poison", "b poison")
+	r.Stop(t)
+
+	f.Setenv("KAFKA_TOPIC_CREATE", "true")
+	f.Setenv("ROUTER_TOPIC_ALLOW", f.Service+".order.*")
+	r = f.Relay(t).Ready(t)
+	awaitDeadLetters(t, f, "a poison")
+	r.Stop(t)
+
+	topics, err := kadm.NewClient(f.Kafka.Client(t)).ListTopics(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if unlisted := f.Service + ".oder.created"; topics.Has(unlisted) {
+		t.Errorf("the relay has created %s", unlisted)
+	}
+}
+
 // With this scope, later events would overtake those that became dead letters without their wait.
 func TestLateTopicKeepsItsWaitWithRowScope(t *testing.T) {
 	t.Parallel()

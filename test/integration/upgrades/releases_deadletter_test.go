@@ -74,6 +74,44 @@ func testUnwrittenLetter(t *testing.T, released program) {
 	})
 }
 
+// An event of a topic outside ROUTER_TOPIC_ALLOW blocks its key only there, even if its dead letter is from a
+// release that blocks every topic. Both topics keep their order through a rollback.
+func testUnlistedTopic(t *testing.T, released program) {
+	t.Parallel()
+	f := newTable(t, released, "wal", "at-least-once")
+	f.Setenv("ROUTER_TOPIC_ALLOW", f.Service+".order.*")
+	w := f.Writer(t)
+	r := succession{f: f}
+
+	unlisted := fixture.Order("a")
+	unlisted.AggregateType = "Invoice"
+	write := func() {
+		fixture.Commit(t, w, unlisted, fixture.Order("a"))
+		f.Settled(t)
+	}
+
+	r.begin(t, released).Ready(t)
+	write()
+	r.runs.Stop(t)
+
+	r.begin(t, current).Ready(t)
+	awaitBlocked(t, f, 1)
+	write()
+	awaitBlocked(t, f, 2)
+	r.runs.Stop(t)
+
+	r.begin(t, released).Ready(t)
+	write()
+	r.runs.Stop(t)
+
+	f.Setenv("ROUTER_TOPIC_ALLOW", "")
+	r.begin(t, released).Ready(t)
+	write()
+	released.command(t, f, "dead-letter", "retry")
+	awaitBlocked(t, f, 0)
+	r.end(t, w.Committed())
+}
+
 // commit writes an event of each key, in a transaction of its own.
 func commit(t *testing.T, w *oracle.Writer, keys ...string) {
 	t.Helper()

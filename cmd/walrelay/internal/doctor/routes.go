@@ -100,10 +100,10 @@ func (d *database) route(ctx context.Context) routes {
 	return found
 }
 
-// guess returns the topic of an example event.
+// guess returns the topic of an example event, if the relay could publish to it.
 func guess(r *router.Router) routes {
 	topic := r.Known(&outbox.Event{AggregateType: []byte("Order"), EventType: []byte("OrderCreated")})
-	if topic == "" {
+	if topic == "" || !r.Allows(topic) {
 		return routes{}
 	}
 	return routes{topics: []string{topic}, guess: true}
