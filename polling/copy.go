@@ -122,10 +122,11 @@ func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.Batc
 	return b, s.Shared.Host.Wait(stopCtx, stuckInterval)
 }
 
-// yieldToPause returns ErrOperatorRequest if a batch of publishNext had rejected rows, and a pause or resume waits
-// for the next session. It returns nil while published rows are locked, because that session could publish them again.
+// yieldToPause returns ErrOperatorRequest if a batch of publishNext was stuck or had rejected rows, and a pause or resume
+// waits for the next session. It returns nil while published rows are locked, because that session could publish them again.
 func (s *Source) yieldToPause(ctx context.Context, p *delivery.BatchPublisher, b *delivery.Batch) error {
-	if !b.Window.WithdrewRejected() || !s.Shared.HasState() {
+	delayed := b.Stuck || b.Window.WithdrewRejected()
+	if !delayed || !s.Shared.HasState() {
 		return nil
 	}
 

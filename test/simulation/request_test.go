@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -43,6 +44,23 @@ func TestRequestDuringShutdown(t *testing.T) {
 					t.Fatalf("stopped at %v: %d duplicates; %v\n%s", stop, r.Duplicates, r.Violations, r.Log)
 				}
 			}
+		})
+	}
+}
+
+// A retry of a few dead letters precedes all new rows. If their topic is missing, a pause of that topic must end it.
+func TestPauseEndsARetryThatWaits(t *testing.T) {
+	setups := []Setup{withStateTable(relay.WAL), withStateTable(relay.Polling)}
+	for _, setup := range withDeadLetters(append(setups, exactly(setups)...)) {
+		t.Run(fmt.Sprintf("%s, exactly-once %v", setup.Mode, setup.Exact), func(t *testing.T) {
+			t.Parallel()
+			mustPass(t, Plan{Setup: setup, Steps: []Step{
+				{At: time.Second, Do: CloseTopic{Topic: busyTopic, For: 50 * time.Second, Others: true}},
+				{At: time.Second, Do: Pause{Topic: busyTopic, For: 6 * time.Second}},
+				{At: 4 * time.Second, Do: Write{Seed: 1, Rows: 40, Keys: 5}},
+				{At: 10 * time.Second, Do: Pause{Topic: busyTopic, For: 20 * time.Second}},
+				{At: 11 * time.Second, Do: Write{Seed: 2, Rows: 40, Keys: 5}},
+			}})
 		})
 	}
 }
