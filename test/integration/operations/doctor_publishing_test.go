@@ -62,6 +62,8 @@ func TestDoctorReportsWaitingEvents(t *testing.T) {
 func TestDoctorIgnoresTheRowsOfKeep(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
+	expectNoPublishingWarning(t, f, "before the first start")
+
 	r := f.Binary(t).Ready(t)
 	insertOldEvent(t, f)
 	f.Events(t, 1)
@@ -69,7 +71,8 @@ func TestDoctorIgnoresTheRowsOfKeep(t *testing.T) {
 
 	r.Stop(t)
 	for _, after := range []string{"keep", "mark"} {
-		if got := publishingWarnings(t, f, "RELAY_AFTER_PUBLISH="+after); !strings.HasPrefix(got, "skip: no relay is active") {
+		got := publishingWarnings(t, f, "RELAY_AFTER_PUBLISH="+after)
+		if !strings.HasPrefix(got, "warn: no relay is active") || !strings.Contains(got, "expected after a deliberate stop") {
 			t.Errorf("for a stopped relay that is to run with %s, doctor reports %q", after, got)
 		}
 	}
