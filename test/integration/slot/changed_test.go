@@ -102,6 +102,7 @@ func TestRowsThatAreChanged(t *testing.T) {
 			awaitMode(t, r, "wal")
 			write("1")
 			r.Await(t, "the application changes rows")
+			fixture.Contains(t, r.Log(), "RELAY_MODE=polling helps only if the update is in the inserting transaction")
 			r.Stop(t)
 			write("2")
 			r = f.Relay(t).Ready(t)
