@@ -124,6 +124,7 @@ func (st *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []check
 		live := firstLive != 0 && p.Token >= firstLive
 		if outcomes[i] == checkpoint.Removed && st.blamesApplication(live) {
 			deleted = true
+			st.shared.WarnOfRemoved(p.Row) // HandleOutcome omits a row that predates the session
 		}
 
 		done, err := st.shared.HandleOutcome(p, outcomes[i], live)

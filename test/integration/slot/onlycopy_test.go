@@ -61,6 +61,35 @@ func TestDiskGuardKeepsEventsWhoseRowsAreDeleted(t *testing.T) {
 	f.Events(t, 2)
 }
 
+// An operator deletes one pending row while no relay runs.
+func TestDisabledDiskGuardIsReported(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	expectNoWarning := func(situation string) {
+		t.Helper()
+		if warning := findings(t, f, "disk guard"); warning != "" {
+			t.Errorf("%s, doctor reports %s", situation, warning)
+		}
+	}
+
+	r := f.Relay(t).Ready(t)
+	awaitMode(t, r, "wal")
+	r.Stop(t)
+	expectNoWarning("before a deletion")
+
+	f.DB.Exec(t, insertOrder+"DELETE FROM outbox")
+	r = f.Relay(t).Ready(t)
+	r.Await(t, "the disk guard and the fallback to polling are off for seven days")
+	r.Stop(t)
+	fixture.Contains(t, findings(t, f, "disk guard"), "warn is off", "seven days", "max_slot_wal_keep_size")
+
+	f.Setenv("RELAY_MODE", "wal")
+	expectNoWarning("with RELAY_MODE=wal")
+	f.Setenv("RELAY_MODE", "auto")
+	f.Setenv("RELAY_AFTER_PUBLISH", "keep")
+	expectNoWarning("with keep")
+}
+
 // With keep, the slot is the only record of what is unpublished, so the fix must not be to drop it.
 func TestKeepRefusesHiddenTablesOfItsOwn(t *testing.T) {
 	t.Parallel()

@@ -42,6 +42,7 @@ func (d *database) checkStream(ctx context.Context, canDecode bool) {
 	}
 
 	d.checkFirstStream(ctx)
+	d.checkDeletedRows(ctx)
 	if d.status.Slot {
 		d.checkSlot(ctx)
 	} else if canDecode {

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/relay"
@@ -95,6 +97,33 @@ func (d *database) checkDiskGuard(ctx context.Context) {
 		text, fix := explain(err)
 		d.warn("disk guard", "cannot enforce REPLICATION_MAX_RETAINED_WAL or replace a lost slot, because "+text, fix...)
 	}
+}
+
+// checkDeletedRows warns, once for all shards, if the relay must keep the slot because it has seen a deleted row.
+func (d *database) checkDeletedRows(ctx context.Context) {
+	if d.cfg.Relay.Mode != relay.Auto || !d.outbox.Shard.First() {
+		return
+	}
+
+	stored := state.For(&d.outbox)
+	if shows, err := stored.ReadShows(ctx, d.conn, d.server); err != nil || shows == state.ShowsNothing { // checkSupportTables reports the error
+		return
+	}
+
+	var last int64
+	for _, id := range shard.All(d.outbox.Shard.Count) {
+		if record, _, err := stored.Shard(id).ReadSlot(ctx, d.conn); err == nil {
+			last = max(last, record.DeletedAt)
+		}
+	}
+	if last == 0 {
+		return
+	}
+
+	d.warn("disk guard", "is off, and so is the fallback to polling, for at least seven days from "+time.Unix(last, 0).UTC().Format(time.RFC3339)+
+		", when the relay found that a pending row had been deleted",
+		do("check that max_slot_wal_keep_size is set, because nothing else limits the WAL that the slot retains"),
+		do("if the application deletes its rows, set RELAY_MODE=wal"))
 }
 
 // checkTransactions reports open write transactions in any database, since they block slot creation.
