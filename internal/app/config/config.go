@@ -112,7 +112,7 @@ func parse(cfg *Config, vars map[string]string, optional []string) Problems {
 		if value == "" {
 			unreadable := s.Secret && vars[s.Name+"_FILE"] != "" // readSecretFiles has reported it
 			if s.Required && !unreadable && !slices.Contains(optional, s.Name) {
-				problems = append(problems, s.missing())
+				problems = append(problems, s.missing(vars))
 			}
 			continue
 		}
@@ -152,7 +152,11 @@ func parseError(cfg any, vars map[string]string) error {
 // ErrNotSet is in the error for a required variable that has no value.
 var ErrNotSet = errors.New("is not set")
 
-func (s Setting) missing() error {
+func (s Setting) missing(vars map[string]string) error {
+	if foreign := foreignNameOf(s.Name, vars); foreign != "" {
+		return fmt.Errorf("%s %w: rename %s, which walrelay does not read", s.Name, ErrNotSet, foreign)
+	}
+
 	file := ""
 	if s.Secret {
 		file = " (or " + s.Name + "_FILE)"

@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"flag"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -175,6 +176,41 @@ func TestGuessedPrefixes(t *testing.T) {
 		if got := strings.Join(warnings, "\n"); err != nil || got != want {
 			t.Errorf("%s: warnings %q, want %q: %v", guess, got, want, err)
 		}
+	}
+}
+
+func TestNamesOfOtherKafkaClients(t *testing.T) {
+	for theirs, ours := range map[string]string{
+		"KAFKA_BOOTSTRAP_SERVERS": "KAFKA_BROKERS",
+		"KAFKA_USERNAME":          "KAFKA_SASL_USERNAME",
+		"KAFKA_PASSWORD":          "KAFKA_SASL_PASSWORD",
+		"KAFKA_SECURITY_PROTOCOL": "KAFKA_TLS and KAFKA_SASL_MECHANISM",
+		"KAFKA_TOPIC":             "ROUTER_TOPIC",
+	} {
+		_, warnings, err := Load(minimalEnv(theirs + "=x"))
+		if got, want := strings.Join(warnings, "\n"), theirs+" has no effect: walrelay uses "+ours; err != nil || got != want {
+			t.Errorf("warnings %q, want %q: %v", got, want, err)
+		}
+	}
+
+	for theirs, ours := range foreignNames {
+		for _, name := range ours {
+			if !slices.Contains(variableNames(), name) {
+				t.Errorf("%s leads to %s, which is no setting", theirs, name)
+			}
+		}
+
+		if _, warnings, err := Load(minimalEnv(theirs + "=x")); err != nil || !strings.Contains(fmt.Sprint(warnings), ours[0]) {
+			t.Errorf("%s: warnings %q: %v", theirs, warnings, err)
+		}
+	}
+}
+
+// Commands print no warnings after an error.
+func TestMissingBrokersErrorNamesTheForeignVariable(t *testing.T) {
+	_, _, err := Load([]string{"DATABASE_URL=postgres://relay@db/shop", "KAFKA_BOOTSTRAP_SERVERS=kafka:9092"})
+	if !errors.Is(err, ErrNotSet) || !strings.Contains(err.Error(), "rename KAFKA_BOOTSTRAP_SERVERS") {
+		t.Errorf("got %v", err)
 	}
 }
 

@@ -58,6 +58,8 @@ func checkUnknown(vars map[string]string) (problems Problems, warnings []string)
 			problems = append(problems, fmt.Errorf("%s is unknown: did you mean %s?", name, near))
 		case strings.HasPrefix(upper, columnPrefix):
 			problems = append(problems, fmt.Errorf(`%s is unknown: "walrelay config" lists every variable`, name))
+		case foreignNames[upper] != nil:
+			warnings = append(warnings, name+" has no effect: walrelay uses "+strings.Join(foreignNames[upper], " and "))
 		case own && slices.Contains(known, upper+"_FILE"):
 			warnings = append(warnings, name+" has no effect: did you mean "+upper+"_FILE?")
 		case isTypo(name, near, distance):
@@ -69,6 +71,34 @@ func checkUnknown(vars map[string]string) (problems Problems, warnings []string)
 		}
 	}
 	return problems, warnings
+}
+
+// foreignNames maps the variables that are usual with other Kafka clients to our settings.
+var foreignNames = map[string][]string{
+	"KAFKA_BOOTSTRAP_SERVERS": {"KAFKA_BROKERS"},
+	"KAFKA_BOOTSTRAP_SERVER":  {"KAFKA_BROKERS"},
+	"KAFKA_BROKER_LIST":       {"KAFKA_BROKERS"},
+	"KAFKA_SERVERS":           {"KAFKA_BROKERS"},
+	"KAFKA_URL":               {"KAFKA_BROKERS"},
+	"KAFKA_USER":              {"KAFKA_SASL_USERNAME"},
+	"KAFKA_USERNAME":          {"KAFKA_SASL_USERNAME"},
+	"KAFKA_PASSWORD":          {"KAFKA_SASL_PASSWORD"},
+	"KAFKA_SASL_JAAS_CONFIG":  {"KAFKA_SASL_USERNAME", "KAFKA_SASL_PASSWORD"},
+	"KAFKA_SECURITY_PROTOCOL": {"KAFKA_TLS", "KAFKA_SASL_MECHANISM"},
+	"KAFKA_SSL_CA_LOCATION":   {"KAFKA_TLS_CA_FILE"},
+	"KAFKA_COMPRESSION_TYPE":  {"KAFKA_COMPRESSION"},
+	"KAFKA_TOPIC":             {"ROUTER_TOPIC"},
+	"KAFKA_TOPIC_PREFIX":      {"ROUTER_TOPIC"},
+}
+
+// foreignNameOf returns a variable of vars that is another client's name for the setting, or "".
+func foreignNameOf(setting string, vars map[string]string) string {
+	for _, name := range slices.Sorted(maps.Keys(foreignNames)) {
+		if vars[name] != "" && slices.Equal(foreignNames[name], []string{setting}) {
+			return name
+		}
+	}
+	return ""
 }
 
 // guessedPrefixes lists prefixes that users guess, with the real ones.
