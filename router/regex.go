@@ -31,7 +31,7 @@ func (r *Router) parseTopic(c *Config) (template, error) {
 // that does not match is used as the topic.
 func (r *Router) renderMatch(ev *outbox.Event, aggregate, event string) (string, error) {
 	if ev.AggregateType == nil {
-		return "", unroutable("aggregate type is NULL, and ROUTER_TOPIC_REGEX needs it: set the aggregate type")
+		return "", unroutable("aggregate type is NULL, and ROUTER_TOPIC_REGEX needs it: unset ROUTER_TOPIC_REGEX if no row has that value, or set the aggregate type")
 	}
 
 	of := string(ev.AggregateType)

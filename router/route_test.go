@@ -47,7 +47,7 @@ func TestTopic(t *testing.T) {
 		{name: "own topic too long", own: x + "x", reason: "is 250 bytes long, over the limit of 249"},
 		{name: "own topic not UTF-8", own: "a\xff", reason: "of the row contains"},
 		{name: "aggregate NULL", event: "created", reason: "aggregate type is NULL, and ROUTER_TOPIC needs it for {aggregate}"},
-		{name: "event NULL", aggregate: "Order", reason: "event type is NULL"},
+		{name: "event NULL", aggregate: "Order", reason: "event type is NULL, and ROUTER_TOPIC needs it for {event}: change ROUTER_TOPIC"},
 		{name: "aggregate empty", aggregate: "", event: "created", reason: `aggregate type "" yields an empty value for {aggregate}`},
 		{name: "event of separators", aggregate: "Order", event: "._", reason: `event type "._" yields an empty value for {event}`},
 		{name: "non-ASCII aggregate", aggregate: "Größe", event: "x", reason: `aggregate type "Größe" contains 'ö'`},

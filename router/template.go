@@ -214,7 +214,7 @@ func fill(name placeholder, value, column string, raw []byte) (string, error) {
 	const fix = "set the row's topic, or correct the value"
 	switch {
 	case raw == nil:
-		return "", unroutable("%s is NULL, and ROUTER_TOPIC needs it for {%s}: %s", column, name, fix)
+		return "", unroutable("%s is NULL, and ROUTER_TOPIC needs it for {%s}: change ROUTER_TOPIC if no row has that value, or %s", column, name, fix)
 	case value == "":
 		return "", unroutable("%s %s yields an empty value for {%s} in ROUTER_TOPIC: %s", column, clip(string(raw)), name, fix)
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"walrelay/checkpoint"
+	"walrelay/decoder"
 	"walrelay/internal/format/identity"
 )
 
@@ -18,7 +19,8 @@ func (c *checker) todo(check, text string, fix ...Step) {
 
 // settingsChecklist reports the open items that the settings alone reveal.
 func (c *checker) settingsChecklist() {
-	if r := c.cfg.Router; r.Topic == "" && r.TopicMap == "" && r.Format != string(identity.Debezium) {
+	hasAggregate := c.cfg.Outbox.Columns.AggregateType != decoder.None // without it, the advised topic cannot be built
+	if r := c.cfg.Router; hasAggregate && r.Topic == "" && r.TopicMap == "" && r.Format != string(identity.Debezium) {
 		c.todo("order", "by default each event type has its own topic, so the events of one aggregate are not ordered across types",
 			do("choose the topics before there are consumers: ROUTER_TOPIC={service}.{aggregate} keeps that order"))
 	}

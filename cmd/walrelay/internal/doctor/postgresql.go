@@ -146,6 +146,10 @@ func (d *database) runChecks(ctx context.Context) routes {
 	d.checkMessages(ctx)
 	d.history = state.ReadHistory(ctx, d.conn, &d.outbox, d.server)
 	d.nameCheckpoints(ctx)
+
+	if !d.checkTopicColumns() {
+		return routes{}
+	}
 	return d.route(ctx)
 }
 
