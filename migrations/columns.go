@@ -108,6 +108,8 @@ func loadOutbox(name string, o Options) (Migration, error) {
 // column that is set to "-".
 func (o Options) checkNewTable() error {
 	switch {
+	case o.Columns.Payload == decoder.None:
+		return errors.New(`an outbox needs a payload, so OUTBOX_COLUMN_PAYLOAD cannot be "-": unset it`)
 	case o.Partitioned && o.Columns.CreatedAt == decoder.None:
 		return errors.New("--partitioned needs a creation time to partition by: unset OUTBOX_COLUMN_CREATED_AT, or omit --partitioned")
 	case o.HOT && o.Columns.PublishedAt == decoder.None:

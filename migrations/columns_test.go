@@ -39,8 +39,9 @@ func TestLayoutsRequireTheirColumns(t *testing.T) {
 	t.Parallel()
 	conn := database(t).Connect(t)
 	for setting, configure := range map[string]func(*Options){
-		"OUTBOX_COLUMN_CREATED_AT":   func(o *Options) { o.Partitioned, o.Columns.CreatedAt = true, "-" },
-		"OUTBOX_COLUMN_PUBLISHED_AT": func(o *Options) { o.HOT, o.Columns.PublishedAt = true, "-" },
+		"OUTBOX_COLUMN_CREATED_AT":            func(o *Options) { o.Partitioned, o.Columns.CreatedAt = true, "-" },
+		"OUTBOX_COLUMN_PUBLISHED_AT":          func(o *Options) { o.HOT, o.Columns.PublishedAt = true, "-" },
+		`OUTBOX_COLUMN_PAYLOAD cannot be "-"`: func(o *Options) { o.Columns.Payload = "-" },
 	} {
 		o := defaults(t)
 		configure(&o)

@@ -38,6 +38,10 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 			sql:  existingTable + `alter table outbox rename event_type to kind; alter table outbox alter payload type xml using null, drop published_at`,
 			want: []string{"OUTBOX_COLUMN_EVENT_TYPE", `column "payload"`, `no column "published_at"`},
 		},
+		"no event id": {
+			sql:  existingTable + `alter table outbox drop event_id`,
+			want: []string{`table public.outbox has no column "event_id": run walrelay inspect public.outbox,`},
+		},
 		"text ids": {
 			sql: existingTable +
 				`alter table outbox alter event_id drop default, alter event_id type text, alter id drop identity; alter table outbox alter id type text`,

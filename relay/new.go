@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/base/logonce"
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
@@ -36,6 +37,7 @@ func New(o Options) (*Relay, error) {
 	if o.Log == nil {
 		o.Log = slog.Default()
 	}
+	o.Log = logonce.Scope(o.Log)
 
 	r := &Relay{cfg: o.Relay, log: o.Log, sampling: make(chan struct{}, 1)}
 	if !o.Member.OwnMonitoring {

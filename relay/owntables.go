@@ -126,6 +126,7 @@ func (t *ownTables) createMissing(ctx context.Context, conn *pgx.Conn, info tabl
 	if warning, remedy := src.outbox.AdviseIdentity(info); warning != "" && !t.checked {
 		src.log.Warn(warning, "remedy", remedy)
 	}
+	src.warnOfUnknownColumns(info)
 
 	t.report(found)
 	t.known = found

@@ -58,7 +58,7 @@ func (s *sources) checkFitness(ctx context.Context, due time.Time) time.Time {
 	switch {
 	case s.view().Standby:
 		s.fitness.disconnected.Store(false)
-		if !time.Now().Before(due) && (s.host.reverifies || s.fitness.err() != nil) {
+		if !time.Now().Before(due) && (s.host.reverifies || s.fitness.err() != nil || s.service.unconfirmed) {
 			return time.Now().Add(s.host.interval(s.updateFitness(ctx), true))
 		}
 	case s.Ready() == nil: // a session that publishes has passed the same checks
@@ -72,12 +72,16 @@ func (s *sources) checkFitness(ctx context.Context, due time.Time) time.Time {
 // updateFitness verifies the standby and returns the delay before the next verification.
 func (s *sources) updateFitness(ctx context.Context) time.Duration {
 	previous := s.fitness.err()
+	s.service.unconfirmed = false // verify may not get as far as the comparison
 	err := s.verify(ctx, previous != nil)
 	switch {
 	case err == nil:
 		s.fitness.problem.Store(nil)
 		if previous != nil && previous != errUnverified {
 			s.log.Info("this standby can take over again")
+		}
+		if s.service.unconfirmed {
+			return reverifyDelay
 		}
 		return verifyInterval
 	case ctx.Err() != nil, previous == nil && postgres.IsTimeout(err), previous == errUnverified && postgres.IsLockTimeout(err):
@@ -119,6 +123,7 @@ func (s *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (
 		return info, err
 	}
 
+	s.warnOfUnknownColumns(info)
 	if err := s.verifyState(ctx, conn); err != nil {
 		return info, err
 	}
@@ -174,9 +179,12 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 	if why != "" {
 		return nil
 	}
-	if _, _, err := stored.CheckSettings(ctx, conn, info, s.wal != nil); err != nil {
+
+	last, _, err := stored.CheckSettings(ctx, conn, info, s.wal != nil)
+	if err != nil {
 		return err
 	}
+	s.compareService(ctx, conn, info, last)
 	if s.wal == nil {
 		return nil
 	}

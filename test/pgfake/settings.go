@@ -36,9 +36,31 @@ func (s *Server) handleSettings() {
 		},
 	})
 
+	s.Handle(Statement{
+		Match: Tagged("lock-holders"), Params: []uint32{pgtype.Int8OID}, Columns: []Column{{"index", pgtype.Int8OID}, {"count", pgtype.Int8OID}},
+		Run: s.lockHolders,
+	})
+
 	s.Handle(Statement{Match: Tagged("mark-kept"), Params: []uint32{pgtype.TextArrayOID}, Run: s.markKept})
 	s.Handle(Statement{Match: Tagged("extent"), Columns: []Column{{"pages", pgtype.Int8OID}, {"relations", pgtype.Int8OID}}, Run: s.extent})
 	s.Handle(Statement{Match: Tagged("pages"), Columns: []Column{{"id", pgtype.TextOID}}, Run: s.pendingInPages})
+}
+
+// lockHolders returns the shards of a table whose advisory lock is taken.
+func (s *Server) lockHolders(c *Call) (rows [][]any, err error) {
+	var table int64
+	if err := c.Scan(0, &table); err != nil {
+		return nil, err
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for key := range s.locks {
+		if key>>16 == table {
+			rows = append(rows, []any{key & 255, key >> 8 & 255})
+		}
+	}
+	return rows, nil
 }
 
 // extent gives each row a page of its own, so that small scenarios are read in several ranges.

@@ -13,6 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/shard"
 	"walrelay/test/pgfake"
 )
 
@@ -170,6 +172,21 @@ func TestCreateSlotWaitsForWriters(t *testing.T) {
 		time.AfterFunc(3*time.Second, func() { tx.Commit() })
 		if err := create(); err != nil || time.Since(began) != 8*time.Second {
 			r.t.Errorf("%v after %v", err, time.Since(began))
+		}
+	})
+}
+
+func TestLockHoldersAreListedByTable(t *testing.T) {
+	bubble(t, pgfake.Config{}, func(r *rig) {
+		ctx := context.Background()
+		if won, err := leader.New(r.sql().PgConn(), 7, shard.ID{}).TryAcquire(ctx); !won {
+			r.t.Fatalf("a free lock is not given: %v", err)
+		}
+
+		for table, want := range map[uint32]bool{7: true, 8: false} {
+			if holders, err := leader.ReadHolders(ctx, r.sql(), table); err != nil || holders.Shards[shard.ID{}] != want {
+				r.t.Errorf("table %d has the holders %v: %v", table, holders, err)
+			}
 		}
 	})
 }

@@ -37,7 +37,7 @@ func (o *Outbox) markRemedy(ctx context.Context, conn *pgx.Conn, info Info) stri
 	}
 
 	return remedy + ", with RELAY_EXISTING_ROWS=skip if another publisher has sent the existing rows; " +
-		"or set RELAY_AFTER_PUBLISH=delete, which publishes all existing rows"
+		"or set RELAY_AFTER_PUBLISH=delete, which publishes all existing rows; or " + o.inspectAdvice()
 }
 
 // CheckDroppedMark returns a *postgres.FatalError if the table has lost the column that showed which rows a relay has published.

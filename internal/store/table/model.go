@@ -282,7 +282,7 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, pub
 		if !exists {
 			problems = append(problems, &postgres.FatalError{
 				Reason: fmt.Sprintf("%s: table %s has no column %q", variable, o.Table, column),
-				Remedy: "use an existing column",
+				Remedy: "use an existing column, or " + o.inspectAdvice(),
 			})
 			return nil, false
 		}

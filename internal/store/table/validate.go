@@ -33,8 +33,11 @@ func (o *Outbox) checkTable(ctx context.Context, conn *pgx.Conn, info Info) (all
 		problem := &postgres.FatalError{Reason: err.Error()}
 		if shape, ok := errors.AsType[*decoder.ShapeError](err); ok {
 			invalid[shape.Column] = true
+			if shape.Missing {
+				problem = o.missingColumnError(shape)
+			}
 			if shape.Column == o.Columns.ID {
-				problem.Remedy = o.addIDRemedy(info)
+				problem.Remedy = strings.TrimPrefix(problem.Remedy+"; "+o.addIDRemedy(info), "; ")
 			}
 		}
 		all = append(all, problem)

@@ -48,14 +48,14 @@ func TestDoctorFailsIfNoRowCanHaveATopic(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"))
 	f.DB.Exec(t, "ALTER TABLE outbox DROP topic")
-	got := problemsOf(t, f, "topics")
-	if len(got) != 1 || got[0].Status != "fail" {
+	got := slices.DeleteFunc(f.Doctor(t), func(found fixture.Finding) bool { return found.Status != "fail" })
+	if len(got) != 1 {
 		t.Fatalf("for an empty table, doctor reports %+v, want one failure", got)
 	}
 	fixture.Contains(t, got[0].Text, "ROUTER_TOPIC", "OUTBOX_COLUMN_AGGREGATE_TYPE")
 
 	applyFix(t, f, got[0])
-	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('unmapped', '1', 'OrderCreated')")
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_id, event_type) VALUES ('1', 'OrderCreated')")
 	expectFinding(t, f, "ok", "topics", "rows are routed to "+f.Service+".order-created")
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
 	"walrelay/internal/store/state"
 	"walrelay/relay"
 )
@@ -27,6 +28,28 @@ func (d *database) checkLastSettings(ctx context.Context) {
 	}
 	if d.acceptsChange(err) && leavesKeep {
 		d.ok("changed settings", "the last relay ran with RELAY_AFTER_PUBLISH=keep; a leader with mark completes that change by itself")
+	}
+}
+
+// checkService warns if a running leader of any shard publishes the table to the topics of another service.
+func (d *database) checkService(ctx context.Context) {
+	for _, id := range shard.All(d.cfg.Relay.Shards) {
+		t := state.For(&d.outbox).Shard(id)
+		last, err := t.ReadSettings(ctx, d.conn, d.server)
+		if err != nil { // checkSupportTables reports an unusable walrelay_state
+			return
+		}
+
+		other, err := t.OtherService(ctx, d.conn, d.server, last.Naming)
+		if err != nil {
+			d.warn("service", err.Error())
+			return
+		}
+		if other != "" {
+			warning, remedy := t.AdviseOtherService(other)
+			d.warn("service", warning, do("%s", remedy))
+			return
+		}
 	}
 }
 

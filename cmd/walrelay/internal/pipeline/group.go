@@ -83,7 +83,7 @@ func (g *Group) addConfigured(settings config.Pipeline) error {
 		g.watchers = append(g.watchers, g.newWatcher(settings, db))
 		return nil
 	}
-	return g.add(g.newPipeline(settings, db))
+	return g.add(g.newPipeline(settings, db, g.log))
 }
 
 // add adds a pipeline and creates its first relay.

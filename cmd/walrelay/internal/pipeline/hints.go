@@ -23,7 +23,7 @@ func Command(pipeline, command string) string {
 	return Hints(pipeline, command)
 }
 
-var needsPipeline = regexp.MustCompile(`\bwalrelay (migrate|slot|pause|resume|dead-letter|audit|replay|reshard)\b`)
+var needsPipeline = regexp.MustCompile(`\bwalrelay (migrate|slot|pause|resume|dead-letter|audit|replay|reshard|inspect)\b`)
 
 // Hints adds --pipeline to the commands that require it, in the output of a command or a status.
 // A running relay writes its own advice with relay.Member.Program.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"walrelay/internal/app/config"
+	"walrelay/internal/base/logonce"
 	"walrelay/internal/base/timing"
 	"walrelay/internal/engine/monitor"
 	"walrelay/internal/engine/pool"
@@ -46,9 +47,10 @@ type Pipeline struct {
 	failure    atomic.Pointer[relay.Failure] // nil unless the pipeline is failed
 }
 
-func (g *Group) newPipeline(settings config.Pipeline, db *database) *Pipeline {
+func (g *Group) newPipeline(settings config.Pipeline, db *database, log *slog.Logger) *Pipeline {
 	table, _ := outbox.ParseTable(settings.Config.Outbox.Table) // relay.New reports an invalid name
-	p := &Pipeline{Settings: settings, group: g, db: db, log: g.log, unit: leader.NewUnit(table.String(), settings.Shard, max(1, settings.Config.Relay.Shards))}
+	unit := leader.NewUnit(table.String(), settings.Shard, max(1, settings.Config.Relay.Shards))
+	p := &Pipeline{Settings: settings, group: g, db: db, log: logonce.Scope(log), unit: unit}
 	p.assignment.work.pipeline = settings.Name
 
 	if settings.Name != "" {

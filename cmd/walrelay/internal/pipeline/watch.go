@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/discovery"
 	"walrelay/internal/app/config"
+	"walrelay/internal/base/logonce"
 	"walrelay/internal/base/timing"
 )
 
@@ -37,8 +39,9 @@ type scan struct {
 type watcher struct {
 	template config.Pipeline
 	scanner  *discovery.Scanner
-	earlier  []*watcher // these have priority in the slot budget
-	health   *Pipeline  // has no relay; it reports the problems of discovery
+	earlier  []*watcher   // these have priority in the slot budget
+	health   *Pipeline    // has no relay; it reports the problems of discovery
+	tableLog *slog.Logger // the tables share their settings, and therefore one scope of logonce
 	catalog  atomic.Pointer[discovery.Catalog]
 	pool     atomic.Pointer[tablePool] // nil until a table needs it
 	scanned  chan struct{}             // closed after the first attempt
@@ -66,11 +69,11 @@ func (g *Group) newWatcher(template config.Pipeline, db *database) *watcher {
 	shown.Config.Outbox.Table = strings.Join(template.Config.Pipelines.Tables, ",")
 	shown.Name = template.TablePipeline("OUTBOX_TABLES")
 
-	health := g.newPipeline(shown, db)
+	health := g.newPipeline(shown, db, g.log)
 	registry, _ := health.newRegistry()
 	health.current.Store(&instance{registry: registry})
 	return &watcher{template: template, scanner: discovery.NewScanner(template), earlier: g.watchers, health: health,
-		scanned: make(chan struct{}), running: map[string]tablePipeline{}}
+		tableLog: logonce.Scope(g.log), scanned: make(chan struct{}), running: map[string]tablePipeline{}}
 }
 
 // run scans until ctx is cancelled. If a scan fails, the running pipelines continue.
@@ -238,7 +241,7 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 			return errors.Join(append(errs, fmt.Errorf("%s and newer tables are not published: %w", e.Table.Name, err))...)
 		}
 
-		p := g.newPipeline(settings, w.health.db)
+		p := g.newPipeline(settings, w.health.db, w.tableLog)
 		if settings.Pooled() {
 			p.pool, err = w.ensurePool()
 			if err != nil {
