@@ -228,6 +228,7 @@ func (o Options) setup() (setup.Settings, error) {
 		Database: o.Database, URLFile: o.URLFile, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish, Router: o.Router,
 		Slot: o.Replication.Slot, Publication: o.Replication.Publication, MessagePrefix: o.Replication.MessagePrefix,
 		Shard: id, OID: o.Member.TableOID, Program: table.Program(o.Member.Program), Dial: o.Dial, KeepDeadLetters: o.Relay.KeepDeadLetters,
+		RowLimit: o.Kafka.RowLimit(), Encoded: o.Kafka.Schemas.URL != "",
 	}, err
 }
 

@@ -18,8 +18,9 @@ type debezium struct {
 	envelope           []field // fields next to the payload; if empty, the value is the bare payload
 	expand, tombstones bool
 	expander           expander
-	trace              int    // 1-based index of traceColumn in Event.Columns
-	namespace          string // prefix of the envelope's schema name, with its dot
+	tooLarge           func(topic string) error // see LimitExpansion
+	trace              int                      // 1-based index of traceColumn in Event.Columns
+	namespace          string                   // prefix of the envelope's schema name, with its dot
 	renames            []rename
 	modes              typeModes
 	legacy             bool // ignore column definitions
@@ -194,6 +195,7 @@ func (d *debezium) fieldValue(rec *Record, f *field, ev *outbox.Event) value {
 func (d *debezium) expanded(rec *Record, payload value) []byte {
 	root, schema, outcome := d.expander.analyze(payload.text)
 	start := len(rec.buf)
+	d.expander.start = start
 
 	switch {
 	case d.value == stringConverter && outcome == expanded:
@@ -230,7 +232,8 @@ func (d *debezium) appendPayloadSchema(dst []byte, payload value, root, schema i
 		if payload.column != nil {
 			name = payload.column.Name
 		}
-		return append(d.expander.appendSchema(dst, schema, bytesOf(name)), '}')
+		d.expander.path = append(d.expander.path[:0], name...)
+		return append(d.expander.appendSchema(dst, schema, 0), '}')
 	case outcome == schemaConflict, root != 0 && d.expander.nodes[root].kind == nodeArray && d.expander.nodes[root].child == 0:
 		return append(dst, "null"...)
 	}

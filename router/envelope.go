@@ -17,6 +17,8 @@ func (d *debezium) enveloped(rec *Record, ev *outbox.Event, payload value) []byt
 	}
 
 	start := len(rec.buf)
+	d.expander.start = start
+
 	if d.value == stringConverter {
 		rec.buf = append(rec.buf, "Struct{"...)
 		if payload.text != nil {

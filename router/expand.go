@@ -13,6 +13,10 @@ type expander struct {
 	simple  bool    // no string needs re-encoding
 	budget  int     // remaining name comparisons; keeps the cost linear in the payload size
 	scratch []byte
+	path    []byte // names of the structs that appendSchema is in
+
+	limit int // of the value in bytes, or 0
+	start int // offset of the value in the record's buffer
 }
 
 // shape is the schema of a value.
@@ -374,7 +378,7 @@ func (e *expander) appendFields(dst []byte, first int32) []byte {
 func (e *expander) appendBySchema(dst []byte, at, schema int32) []byte {
 	from := e.nodes[at].child
 	first := e.shapes[schema].child
-	for field := first; field != 0; field = e.shapes[field].next {
+	for field := first; field != 0 && !e.exceeded(dst); field = e.shapes[field].next {
 		dst = e.appendName(dst, e.shapes[field].name, field == first)
 		if child := e.find(at, &from, field); child != 0 {
 			dst = e.appendValue(dst, child, field)

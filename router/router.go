@@ -101,8 +101,8 @@ func (r *Router) Service() string {
 	return ""
 }
 
-// Route resets rec and fills it with the record of ev. Any error is an *Unroutable and leaves rec
-// empty. In the native format:
+// Route resets rec and fills it with the record of ev. Any error leaves rec empty, and is an
+// *Unroutable or that of LimitExpansion. In the native format:
 //
 //   - Topic: the row's topic if it is not NULL; else the ROUTER_TOPIC_MAP entry for its aggregate
 //     and event, for its aggregate, or for its event type if it has no aggregate type; else
@@ -131,6 +131,11 @@ func (r *Router) Route(ev *outbox.Event, rec *Record) error {
 		rec.Reset()
 		return err
 	}
+	if err := r.debezium.checkSize(rec, topic); err != nil {
+		rec.Reset()
+		return err
+	}
+
 	r.addSource(rec, ev)
 	rec.Topic = topic
 	rec.EventType = rec.copied(ev.EventType)

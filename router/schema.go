@@ -3,36 +3,40 @@ package router
 import "walrelay/internal/format/textscan"
 
 // appendSchema appends an inferred schema in JsonConverter's format. It omits the closing brace so
-// that the caller can add a field name. path is the struct's name, empty within nested arrays.
-func (e *expander) appendSchema(dst []byte, schema int32, path []byte) []byte {
+// that the caller can add a field name. e.path[from:] is the struct's name, empty within nested arrays.
+func (e *expander) appendSchema(dst []byte, schema int32, from int) []byte {
 	s := &e.shapes[schema]
 	kind := ""
 	switch s.kind {
 	case nodeObject:
 		dst = append(dst, `{"type":"struct","fields":[`...)
-		for field := s.child; field != 0; field = e.shapes[field].next {
+		end := len(e.path)
+		for field := s.child; field != 0 && !e.exceeded(dst); field = e.shapes[field].next {
 			if field != s.child {
 				dst = append(dst, ',')
 			}
 			name := e.shapes[field].name
-			dst = e.appendSchema(dst, field, e.fieldPath(path, name))
+			e.extendPath(from, name)
+			dst = e.appendSchema(dst, field, from)
+			e.path = e.path[:end]
+
 			dst = append(dst, `,"field":`...)
 			dst, e.scratch = appendString(dst, e.scratch, e.of(name))
 			dst = append(dst, '}')
 		}
 
 		dst = append(dst, `],"optional":true`...)
-		if len(path) > 0 {
+		if from < end && !e.exceeded(dst) {
 			dst = append(dst, `,"name":`...)
-			dst = appendQuoted(dst, path)
+			dst = appendQuoted(dst, e.path[from:])
 		}
 		return dst
 	case nodeArray:
 		dst = append(dst, `{"type":"array","items":`...)
 		if e.shapes[s.child].kind != nodeObject {
-			path = nil
+			from = len(e.path)
 		}
-		dst = e.appendSchema(dst, s.child, path)
+		dst = e.appendSchema(dst, s.child, from)
 		return append(dst, `},"optional":true`...)
 	case nodeString:
 		kind = "string"
@@ -53,16 +57,14 @@ func (e *expander) appendSchema(dst []byte, schema int32, path []byte) []byte {
 	return append(dst, `","optional":true`...)
 }
 
-// fieldPath returns the struct name of a field: the parent's path, a dot and the field name.
-func (e *expander) fieldPath(path []byte, name span) []byte {
-	of := append([]byte{}, path...)
-	if len(of) > 0 {
-		of = append(of, '.')
+// extendPath turns e.path[from:] into the struct name of a field: the parent's name, a dot and the field name.
+func (e *expander) extendPath(from int, name span) {
+	if from < len(e.path) {
+		e.path = append(e.path, '.')
 	}
 
 	o := textscan.Reader{Text: e.of(name)}
-	of, _ = o.AppendString(of)
-	return of
+	e.path, _ = o.AppendString(e.path)
 }
 
 // appendStruct appends an expanded value like Java's Struct.toString, which StringConverter uses.

@@ -3,6 +3,8 @@
 package setup
 
 import (
+	"fmt"
+
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
@@ -23,6 +25,9 @@ type Settings struct {
 	KeepDeadLetters   bool
 	Router            router.Config
 
+	RowLimit int  // bytes; also limits a value that the router expands. 0 is no limit.
+	Encoded  bool // a value may be sent as Avro or Protobuf, which can be far smaller than its JSON
+
 	Slot, Publication string // as configured; Outbox.Describe resolves default names
 	MessagePrefix     string
 
@@ -31,6 +36,32 @@ type Settings struct {
 	Program table.Program
 	Dial    postgres.DialFunc // nil uses the network
 }
+
+// LargestRecord is the highest KAFKA_MAX_MESSAGE_BYTES.
+const LargestRecord = 64 << 20
+
+// valueLimit returns the size above which the router stops building a value. Below it, the sink
+// checks the record, and can report its exact size.
+func (s Settings) valueLimit() int {
+	if s.Encoded {
+		return max(s.RowLimit, LargestRecord)
+	}
+	return s.RowLimit
+}
+
+// ExpansionError rejects a row whose record has grown too large to be sent.
+type ExpansionError struct {
+	Topic string
+	Limit int // bytes
+}
+
+func (e *ExpansionError) Error() string {
+	return fmt.Sprintf("topic %q: the record takes more than %d bytes with ROUTER_EXPAND_JSON: "+
+		"raise KAFKA_MAX_MESSAGE_BYTES, and the topic's max.message.bytes if that is lower", e.Topic, e.Limit)
+}
+
+// DeadLetter returns the topic and the error code, which are those of a record that the sink finds too large.
+func (e *ExpansionError) DeadLetter() (topic, code string) { return e.Topic, "too_large" }
 
 // ForReading returns the settings for a command that only reads rows. Its role needs no privilege to change them.
 func (s Settings) ForReading() Settings {
@@ -61,6 +92,9 @@ func Routed(s Settings) (*table.Outbox, *router.Router, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
+	limit := s.valueLimit()
+	r.LimitExpansion(limit, func(topic string) error { return &ExpansionError{Topic: topic, Limit: limit} })
 
 	o.ExtraColumns = r.Columns()
 	o.MissingColumn = r.Missing

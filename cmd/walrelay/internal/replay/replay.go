@@ -297,5 +297,6 @@ func isRowError(err error) bool {
 	_, unreadable := errors.AsType[*decoder.RowError](err)
 	_, unroutable := errors.AsType[*router.Unroutable](err)
 	_, skipped := errors.AsType[*sink.RowError](err)
-	return unreadable || unroutable || skipped || errors.Is(err, errTooLarge)
+	_, expanded := errors.AsType[*setup.ExpansionError](err)
+	return unreadable || unroutable || skipped || expanded || errors.Is(err, errTooLarge)
 }
