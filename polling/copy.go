@@ -79,7 +79,7 @@ func (s *Source) copyRows(stopCtx, abortCtx context.Context, p *delivery.BatchPu
 
 // rowsByID selects the pending rows whose ids are in the filter.
 func (s *Source) rowsByID(info table.Info) (delivery.Query, *delivery.OutboxRows) {
-	q, rows := delivery.PendingRows(copyName, &s.Outbox, info)
+	q, rows := delivery.PendingRows(copyName, s.markingOutbox(), info)
 	q.Where += " and " + info.Model.IDInSQL("l."+postgres.Ident(q.Keys.ID.Name), "$5::"+info.Model.IDArrayType())
 	return q, rows
 }
@@ -130,7 +130,7 @@ func (s *Source) yieldToPause(ctx context.Context, p *delivery.BatchPublisher, b
 		return nil
 	}
 
-	pause, err := state.For(&s.Outbox).ReadPause(ctx, p.Conn.Conn)
+	pause, err := state.For(s.markingOutbox()).ReadPause(ctx, p.Conn.Conn)
 	if err != nil {
 		return err
 	}

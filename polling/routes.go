@@ -18,7 +18,7 @@ const minRoutedRows = 1000
 // routeDeadLetters passes the waiting dead letters through the router, and stores their topics and keys
 // where these differ. It skips those that this relay has routed before, unless they have changed.
 func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	store := deadletter.For(&s.Outbox)
+	store := deadletter.For(s.markingOutbox())
 	routing := schema.ForRouting()
 	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, s.Shared.Carried.Routed)
 	if err != nil {
@@ -47,7 +47,7 @@ func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn
 
 // routeRange routes the dead letters of a range that have changed since a transaction.
 func (s *Source) routeRange(ctx context.Context, reader *delivery.BatchReader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
-	store := deadletter.For(&s.Outbox)
+	store := deadletter.For(s.markingOutbox())
 	conn := reader.Conn
 	for last := r.First - 1; last < r.Last; {
 		b, err := reader.Read(ctx, fmt.Appendf(nil, "{%d,%d,%d}", last, since, r.Last))

@@ -22,7 +22,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 		return err
 	}
 
-	if err := s.Outbox.CheckSnapshot(stopCtx, conn, info); err != nil {
+	if err := s.markingOutbox().CheckSnapshot(stopCtx, conn, info); err != nil {
 		return err
 	}
 

@@ -24,14 +24,14 @@ type uniqueGuard struct {
 
 // newSettler returns the settler of outbox rows, and the check that must precede each batch, or nil.
 func (s *Source) newSettler(conn *pgx.Conn, info table.Info) (delivery.Settler, func(context.Context, *delivery.Batch) error) {
-	target := s.Outbox.SettleTarget(info)
+	target := s.markingOutbox().SettleTarget(info)
 	target.RequireUnique = !info.HasUniqueKeys()
 	settler := checkpoint.NewSettler(conn, target, s.Shared.DeadLetters.Buffer)
 	if !target.RequireUnique {
 		return settler, nil
 	}
 
-	g := uniqueGuard{settler, &s.Outbox, conn, info}
+	g := uniqueGuard{settler, s.markingOutbox(), conn, info}
 	return g, g.check
 }
 
