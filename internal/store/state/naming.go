@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/base/plain"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/shard"
@@ -85,8 +86,8 @@ func (t Table) OtherService(ctx context.Context, conn *pgx.Conn, info table.Info
 // AdviseOtherService explains a result of OtherService.
 func (t Table) AdviseOtherService(other string) (warning, remedy string) {
 	warning = fmt.Sprintf("the leader of table %s has ROUTER_SERVICE=%s, and this relay %s: all events of the table go to the topics of whichever is the leader",
-		t.outbox.Table, other, t.outbox.Service)
+		t.outbox.Table, plain.Quote(other), plain.Quote(t.outbox.Service))
 	remedy = fmt.Sprintf("give each service its own table, with OUTBOX_TABLE and %s; if both are one service, set ROUTER_SERVICE=%s, unless you are renaming it",
-		t.outbox.Command("migrate up"), other)
+		t.outbox.Command("migrate up"), plain.Quote(other))
 	return warning, remedy
 }
