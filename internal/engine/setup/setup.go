@@ -35,6 +35,8 @@ type Settings struct {
 	OID     uint32   // if not 0, statements fail once the name belongs to another table
 	Program table.Program
 	Dial    postgres.DialFunc // nil uses the network
+
+	readOnly bool // see ForReading
 }
 
 // LargestRecord is the highest KAFKA_MAX_MESSAGE_BYTES.
@@ -65,7 +67,7 @@ func (e *ExpansionError) DeadLetter() (topic, code string) { return e.Topic, "to
 
 // ForReading returns the settings for a command that only reads rows. Its role needs no privilege to change them.
 func (s Settings) ForReading() Settings {
-	s.AfterPublish = checkpoint.Keep
+	s.readOnly = true
 	return s
 }
 
@@ -122,6 +124,7 @@ func (s Settings) complete(o table.Outbox) *table.Outbox {
 	o.ReadShardKey = state.ReadShardKey
 	o.IgnoresPartitionKey = s.Router.Format == "debezium"
 	o.OID = s.OID
+	o.ReadOnly = s.readOnly
 	o.Program = s.Program
 	o.KeepsDeadLetters = s.KeepDeadLetters
 	o.HadRelay = state.HadRelay

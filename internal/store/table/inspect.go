@@ -255,13 +255,13 @@ FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON
 // commands returns the commands that the relay runs on the outbox, dead-letter and state tables, as
 // pg_policy.polcmd codes: r is SELECT, a INSERT, w UPDATE and d DELETE.
 func (o *Outbox) commands() []string {
-	switch o.AfterPublish {
-	case checkpoint.Keep:
+	switch {
+	case !o.changesRows():
 		if o.KeepsDeadLetters {
 			return []string{"", "rawd", "raw"}
 		}
 		return []string{"", "", "raw"}
-	case checkpoint.Delete:
+	case o.AfterPublish == checkpoint.Delete:
 		return []string{"rwd", "rawd", "raw"}
 	}
 	return []string{"rw", "rawd", "raw"}

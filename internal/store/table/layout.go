@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 )
 
@@ -56,7 +55,7 @@ FROM (SELECT) one LEFT JOIN pg_class t ON t.oid = $1::oid LEFT JOIN pg_attribute
 			return l, fmt.Errorf("read the indexes and storage parameters of %s: %w", o.Table, err)
 		}
 
-		l.Unindexed = l.OrderedIDs && !indexed && o.AfterPublish == checkpoint.Mark
+		l.Unindexed = l.OrderedIDs && !indexed && o.marksRows()
 		l.Large = l.Large && l.Unindexed
 		l.HOT = l.HOT && l.Unindexed && l.sequence != 0
 		return l, nil

@@ -342,7 +342,7 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, pub
 		return nil, failed
 	}
 
-	if len(problems) == 0 && o.AfterPublish == checkpoint.Mark && !endsPending && len(info.Model.marks) > 0 {
+	if len(problems) == 0 && o.marksRows() && !endsPending && len(info.Model.marks) > 0 {
 		problems = append(problems, &postgres.FatalError{
 			Reason: fmt.Sprintf("a published row of table %s would stay pending and be republished forever: after the update (%s) it still matches OUTBOX_PENDING",
 				o.Table, info.MarkSQL()),

@@ -26,6 +26,10 @@ type Outbox struct {
 	Columns      outbox.Columns
 	AfterPublish checkpoint.AfterPublish
 
+	// ReadOnly is set if the caller changes no row. Describe and the checks then require nothing that
+	// AfterPublish needs, such as a privilege or a column for marking.
+	ReadOnly bool
+
 	Names StreamNames // resolved by Describe; the publication's row filter applies in every mode
 
 	MessagePrefix    string // REPLICATION_MESSAGE_PREFIX
@@ -52,6 +56,12 @@ type Outbox struct {
 
 	floor *Floor // shared by the copies that polling and streaming use
 }
+
+// changesRows reports whether the caller marks or deletes published rows.
+func (o *Outbox) changesRows() bool { return !o.ReadOnly && o.AfterPublish != checkpoint.Keep }
+
+// marksRows reports whether the caller marks published rows.
+func (o *Outbox) marksRows() bool { return !o.ReadOnly && o.AfterPublish == checkpoint.Mark }
 
 // Program is the start of a suggested command, with the flags that select a table. Empty means "walrelay".
 type Program string

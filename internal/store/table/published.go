@@ -4,8 +4,6 @@ import (
 	"context"
 
 	"github.com/jackc/pgx/v5"
-
-	"walrelay/checkpoint"
 )
 
 // PublishedState returns the SQL condition that a row alias has the values of OUTBOX_PUBLISHED, or "" if
@@ -20,7 +18,7 @@ func (o *Outbox) PublishedState(ctx context.Context, conn *pgx.Conn, row string)
 	marked := *o
 	marked.Pending = o.Published
 	marked.Published = ""
-	marked.AfterPublish = checkpoint.Keep
+	marked.ReadOnly = true
 
 	server, err := marked.Describe(ctx, conn)
 	if err != nil {

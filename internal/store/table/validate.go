@@ -44,14 +44,14 @@ func (o *Outbox) checkTable(ctx context.Context, conn *pgx.Conn, info Info) (all
 	}
 
 	all = append(all, info.problems...)
-	cannotMark := o.AfterPublish == checkpoint.Mark && info.MarkSQL() == ""
+	cannotMark := o.marksRows() && info.MarkSQL() == ""
 	if len(info.problems) > 0 || (cannotMark && len(info.ownMarks) == 0) { // markRemedy finds a renamed column by its comment
 		if err := o.CheckDroppedMark(ctx, conn, info); err != nil {
 			return append(all, err)
 		}
 	}
 
-	if o.AfterPublish == checkpoint.Keep {
+	if !o.changesRows() {
 		return all
 	}
 	if !invalid[o.Columns.ID] && len(info.indexed) == 0 {
@@ -143,7 +143,7 @@ func (o *Outbox) checkPrivileges(info Info) (all []error) {
 		all = append(all, err)
 	}
 
-	if o.AfterPublish == checkpoint.Keep {
+	if !o.changesRows() {
 		return append(all, o.checkRowSecurity(info)...)
 	}
 

@@ -88,7 +88,7 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 	}
 
 	readOnly := *o
-	readOnly.AfterPublish = checkpoint.Keep // what only mark requires is yet to be added
+	readOnly.ReadOnly = true // what only mark requires is yet to be added
 	if err := readOnly.CheckTable(ctx, s.conn, s.info); err != nil {
 		return err
 	}
