@@ -101,12 +101,17 @@ func (f figures) describeRun() string {
 		date += "; the run was interrupted and resumed"
 	}
 
+	version := fmt.Sprintf("commit `%s`, built with %s", f.Commit, f.Go)
+	if f.ClusterCommit != "" {
+		version += fmt.Sprintf("; the replicated cluster was measured later, at commit `%s`", f.ClusterCommit)
+	}
+
 	var out strings.Builder
 	for _, line := range [][2]string{
 		{"Date", date},
 		{"Machine", f.Machine},
 		{"Servers", f.PostgreSQL + " and " + f.Kafka},
-		{"walrelay", fmt.Sprintf("commit `%s`, built with %s", f.Commit, f.Go)},
+		{"walrelay", version},
 		{"Debezium", strings.TrimPrefix(debezium.Version, "Debezium ") + ", with `" + strings.ReplaceAll(debezium.Settings, " ", "`, `") + "`"},
 		{"Debezium's warm-up", grouped(warmUpBacklogs*warmUpFactor*s.Rows) + " events in backlogs, followed by steady load at both rates"},
 		{"The broker's warm-up", fmt.Sprintf("%s records, and %g s of transactions", grouped(warmRecords), s.transactionWarmUp().Seconds())},

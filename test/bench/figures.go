@@ -33,6 +33,9 @@ type figures struct {
 	Sizes   figureSizes             `json:"sizes"`
 	Resumed bool                    `json:"resumed,omitempty"`
 	Parts   map[string][]peerResult `json:"parts"` // only those that succeeded
+
+	// ClusterCommit is set if the replicated cluster was measured again at a later commit.
+	ClusterCommit string `json:"cluster_commit,omitempty"`
 }
 
 func loadFigures(path string) (f figures, err error) {
@@ -58,6 +61,7 @@ func makeFigures(args []string) error {
 	flags := flag.NewFlagSet(figuresCommand, flag.ExitOnError)
 	render := flags.Bool("render", false, "measure nothing, and write the pages from "+figuresFile)
 	resume := flags.Bool("resume", false, "measure only the parts that a failed run of this commit has not saved, with that run's sizes")
+	cluster := flags.Bool("cluster", false, "measure only the replicated cluster again, on the machine of the saved results")
 	within := flags.Duration("within", 35*time.Minute, "omit later rounds in order to finish in about this time")
 	flags.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds")
 	flags.IntVar(&f.Sizes.Rows, "rows", 100_000, "rows of a backlog")
@@ -67,7 +71,7 @@ func makeFigures(args []string) error {
 	if o.rounds < 1 || f.Sizes.Rows < 1000 || f.Sizes.BusyRows < 1000 || f.Sizes.Seconds < 1 || flags.NArg() > 0 {
 		return errors.New("invalid arguments: need --rounds >= 1, --rows >= 1000, --busy-rows >= 1000, --seconds >= 1 and no positional arguments")
 	}
-	if *render || *resume {
+	if *render || *resume || *cluster {
 		f, err = loadFigures(figuresFile)
 		if err != nil {
 			return err
@@ -78,6 +82,13 @@ func makeFigures(args []string) error {
 		if now := commit(context.Background()); strings.TrimSuffix(now, "-dirty") != strings.TrimSuffix(f.Commit, "-dirty") {
 			return fmt.Errorf("cannot resume at commit %s, because the saved results are from %s", now, f.Commit)
 		}
+	}
+	if *cluster {
+		if now := hardware(); now != f.Machine {
+			return fmt.Errorf("the saved results are from %s, and this is %s: run make figures without --cluster", f.Machine, now)
+		}
+		f.ClusterCommit = commit(context.Background())
+		delete(f.Parts, replicatedPart)
 	}
 	if !*render {
 		if err := run(o, os.Stdout, func(b *bench, ctx context.Context) error { return b.measureFigures(ctx, &f, *within) }); err != nil {
@@ -103,8 +114,13 @@ func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Dura
 		return errors.New("the figures need Apache Kafka and Debezium: install Java and Maven")
 	}
 
-	f.Resumed = len(f.Parts) > 0
-	if !f.Resumed {
+	warmUps := f.Sizes.warmUps()
+	switch {
+	case f.ClusterCommit != "":
+		warmUps = nil // the cluster has its own
+	case len(f.Parts) > 0:
+		f.Resumed = true
+	default:
 		f.At = b.result.At
 		f.Commit = b.result.Commit
 		f.Machine = hardware()
@@ -118,7 +134,7 @@ func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Dura
 	b.busyRows = f.Sizes.BusyRows
 	b.duration = f.Sizes.window()
 	b.rates = []int{replicatedRate, lowRate}
-	for _, part := range f.Sizes.warmUps() {
+	for _, part := range warmUps {
 		if _, err := b.measurePart(ctx, part, all, drainLimit); err != nil {
 			return err
 		}
