@@ -73,6 +73,7 @@
 // unanswered request could still write the records of a lane that has not abandoned them.
 //
 // With exactly-once, a new client could fence the leader. These reasons therefore only fail the
-// session, and [Producer.Resume] creates the client while the relay holds the advisory lock. The one
-// exception is the new epoch after a resent commit; see epoch.go.
+// session, and [Producer.Resume] creates the client while the relay holds the advisory lock. Until then,
+// a client that produces nothing may replace a closed one; see discardClient. Only the new epoch after
+// a resent commit is taken within a session; see epoch.go.
 package sink

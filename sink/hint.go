@@ -64,8 +64,10 @@ func (h *hints) epoch(ctx context.Context, client *kgo.Client) (producerEpoch, b
 // hint announces the partitions of the unsent entries, if that helps. While the coordinator is still
 // completing the previous transaction, it takes further entries. Its results are those of take.
 func (txs *transactions) hint(ctx context.Context, client *kgo.Client) (commitNow bool, err error) {
-	limited, done := context.WithTimeout(ctx, hintWait)
+	// No deadline, because a dial that exceeds one counts as an outage of Kafka.
+	limited, done := context.WithCancel(ctx)
 	defer done()
+	defer time.AfterFunc(hintWait, done).Stop()
 
 	epoch, allowed := txs.hints.epoch(limited, client)
 	for first := true; allowed && max(txs.size, txs.hints.bytes) <= hintBytes; first = false {

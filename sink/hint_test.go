@@ -1,11 +1,14 @@
 package sink
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,19 +19,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"walrelay/internal/base/timing"
 	"walrelay/router"
 )
 
 // hintedStream records the AddPartitionsToTxn requests of an eventStream, after its first transaction.
 type hintedStream struct {
 	*eventStream
-	mu    sync.Mutex
-	added []string
+	dialTime atomic.Int64 // a time.Duration
+	mu       sync.Mutex
+	added    []string
 }
 
 // startHintedStream puts the checkpoints on broker 0, and the replicated topic "events" on broker 1.
 func startHintedStream(t *testing.T, versions *kversion.Versions) *hintedStream {
-	k, dialer := startVirtualFake(t, kfake.Ports(9092, 9093), kfake.MaxVersions(versions))
+	k, _ := startVirtualFake(t, kfake.Ports(9092, 9093), kfake.MaxVersions(versions))
 	k.create(t, checkpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
 	if _, err := k.admin.CreateTopic(t.Context(), 1, 2, nil, "events"); err != nil {
 		t.Fatal(err)
@@ -37,12 +42,20 @@ func startHintedStream(t *testing.T, versions *kversion.Versions) *hintedStream 
 		t.Fatal(err)
 	}
 
-	r := start(t, k, func(c *Config) { c.Transactional = true }, dialer)
-	s := &hintedStream{eventStream: &eventStream{running: r, k: k, to: &saver{acks: newAcks()}}}
+	s := &hintedStream{eventStream: &eventStream{k: k, to: &saver{acks: newAcks()}}}
+	s.running = start(t, k, func(c *Config) { c.Transactional = true }, kgo.Dialer(s.dial))
 	s.resume(t, "shard")
 	s.mustPublish()
 	k.fake.ControlKey(kmsg.AddPartitionsToTxn.Int16(), s.record)
 	return s
+}
+
+func (s *hintedStream) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if err := timing.Sleep(ctx, time.Duration(s.dialTime.Load())); err != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+	}
+	dial := s.k.client.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
+	return dial(ctx, network, address)
 }
 
 func (s *hintedStream) record(request kmsg.Request) (kmsg.Response, error, bool) {
@@ -228,6 +241,22 @@ func TestRecordsWaitForHint(t *testing.T) {
 	})
 }
 
+// After a quiet period, the hint must open a connection, which can take longer than it waits.
+func TestSlowDialForHintIsNoOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startHintedStream(t, kversion.Stable())
+		s.dialTime.Store(int64(2 * hintWait))
+		for range 3 {
+			time.Sleep(13 * time.Minute)
+			s.mustPublish()
+		}
+
+		if n := s.log.count("kafka unreachable"); n != 0 {
+			t.Errorf("%d outages were logged", n)
+		}
+	})
+}
+
 // An event that arrives while the coordinator is busy joins the transaction, unless the session has failed meanwhile.
 func TestEventsJoinDuringHint(t *testing.T) {
 	for name, failure := range map[string]error{"healthy": nil, "changed topic": errTopicChanged} {
@@ -237,7 +266,7 @@ func TestEventsJoinDuringHint(t *testing.T) {
 				txs := s.mode.(*transactions)
 				s.failHints(kerr.ConcurrentTransactions, 10)
 				s.produceFor(t, s.to, 2, "events")
-				time.Sleep(markerDelay + 3*concurrentBackoff)
+				time.Sleep(markerDelay + 3*concurrentBackoff + concurrentBackoff/2) // between two tries
 
 				if failure != nil {
 					txs.fail(failure)

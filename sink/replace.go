@@ -15,7 +15,7 @@ import (
 )
 
 // replacement holds the requests for a new kgo client, and the state of the replacement in progress.
-// Any goroutine may request one, and topics.run performs it. The package comment lists the reasons.
+// Any goroutine may request one. With at-least-once, topics.run performs it. The package comment lists the reasons.
 type replacement struct {
 	draining     atomic.Bool                        // Produce returns ErrPending until the client is replaced
 	drained      chan struct{}                      // signaled when outstanding reaches 0 while draining
