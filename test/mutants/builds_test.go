@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"sync"
 	"testing"
 )
 
@@ -30,7 +31,7 @@ func TestPatchesCompile(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	known := listPackages(t, root)
+	checker := newChecker(listPackages(t, root))
 	for _, m := range all {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
@@ -52,7 +53,7 @@ func TestPatchesCompile(t *testing.T) {
 			}
 
 			for dir := range dirs {
-				if err := known.check(filepath.Join(root, dir), filepath.Join(patched.dir, dir)); err != nil {
+				if err := checker.check(filepath.Join(root, dir), filepath.Join(patched.dir, dir)); err != nil {
 					t.Error(err)
 				}
 			}
@@ -117,10 +118,28 @@ func listPackages(t *testing.T, root string) builds {
 	}
 }
 
-// check type-checks the package in dir, preferring files from the patched directory.
-func (known builds) check(dir, patched string) error {
+// checker type-checks patched packages. It reads each import once, since that costs more than checking a package.
+type checker struct {
+	known builds
+
+	mu      sync.Mutex // an importer is not safe for concurrent use
+	fset    *token.FileSet
+	exports types.Importer
+}
+
+func newChecker(known builds) *checker {
 	fset := token.NewFileSet()
-	for _, b := range known {
+	exports := importer.ForCompiler(fset, runtime.Compiler, func(path string) (io.ReadCloser, error) {
+		return os.Open(known[path].Export)
+	})
+	return &checker{known: known, fset: fset, exports: exports}
+}
+
+// check type-checks the package in dir, preferring files from the patched directory.
+func (c *checker) check(dir, patched string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, b := range c.known {
 		if b.Dir != dir {
 			continue
 		}
@@ -131,17 +150,14 @@ func (known builds) check(dir, patched string) error {
 			if _, err := os.Stat(path); err != nil {
 				path = filepath.Join(dir, name)
 			}
-			f, err := parser.ParseFile(fset, path, nil, parser.SkipObjectResolution)
+			f, err := parser.ParseFile(c.fset, path, nil, parser.SkipObjectResolution)
 			if err != nil {
 				return err
 			}
 			files = append(files, f)
 		}
 
-		exports := importer.ForCompiler(fset, runtime.Compiler, func(path string) (io.ReadCloser, error) {
-			return os.Open(known[path].Export)
-		})
-		_, err := (&types.Config{Importer: exports}).Check(b.ImportPath, fset, files, nil)
+		_, err := (&types.Config{Importer: c.exports}).Check(b.ImportPath, c.fset, files, nil)
 		return err
 	}
 	return nil // it holds tests only
