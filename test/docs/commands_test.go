@@ -36,7 +36,7 @@ func TestFromPolling(t *testing.T) {
 	if _, err := exec.LookPath("psql"); err != nil {
 		harness.Skip(t, "the commands of "+pollingPage, "psql is not on the PATH")
 	}
-	kafka := harness.OwnKafka(t) // the subtests share it, since they use different topics
+	kafka := harness.Kafka(t)
 	t.Run("from polling", func(t *testing.T) { fromPolling(t, kafka) })
 	t.Run("polling beside the relay", func(t *testing.T) { withConcurrentWorker(t, kafka) })
 }

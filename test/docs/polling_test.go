@@ -107,6 +107,15 @@ func oldTable(t *testing.T, db *harness.Database, aggregate string) {
 		aggregate+`', 'failed ' || n, 'created', '{"n": 0}', 'FAILED' FROM generate_series(1, 20) n`)
 }
 
+// newAggregate returns an aggregate type that no other test uses, and creates its topic.
+func newAggregate(t *testing.T, kafka *harness.Cluster) (aggregate, topic string) {
+	t.Helper()
+	aggregate = strings.ReplaceAll(harness.Name(t), "_", "")
+	topic = "events." + aggregate
+	kafka.CreateTopic(t, topic, 1)
+	return aggregate, topic
+}
+
 // topicStats summarizes the records on a topic.
 type topicStats struct {
 	events, missing   int
@@ -171,16 +180,13 @@ func readTopicStats(t *testing.T, kafka *harness.Cluster, topic string, events i
 func fromPolling(t *testing.T, kafka *harness.Cluster) {
 	server := harness.Fresh(t, harness.NoSync())
 	shop := prepare(t, server)
-	oldTable(t, shop, "order")
+	aggregate, topic := newAggregate(t, kafka)
+	oldTable(t, shop, aggregate)
 	folder := t.TempDir()
 	text := strings.NewReplacer("localhost:5432", hostPort(t, server), "localhost:9092", kafka.Brokers(), "/etc/walrelay/", "./").Replace(read(t, pollingPage))
 	script := fmt.Sprintf("WORKER_DATABASE='%s' WORKER_BROKERS='%s'\n%s", shop.URL(), kafka.Brokers(), steps(text))
 
-	if _, err := kadm.NewClient(kafka.Client(t)).CreateTopic(t.Context(), 1, 1, nil, "events.order"); err != nil {
-		t.Fatal(err)
-	}
-
-	load := write(t, shop, "order")
+	load := write(t, shop, aggregate)
 	events := make(chan int, 1)
 	go func() {
 		for {
@@ -203,7 +209,7 @@ func fromPolling(t *testing.T, kafka *harness.Cluster) {
 	if err != nil {
 		t.Fatalf("%v\n%s\n%s", err, script, output)
 	}
-	a := readTopicStats(t, kafka, "events.order", <-events+20)
+	a := readTopicStats(t, kafka, topic, <-events+20)
 	if a.missing+a.repeated+a.swapped > 0 || a.polled < 100 || a.relayed < 100 {
 		t.Errorf("%v\n%s", a, output)
 	}
@@ -214,11 +220,9 @@ func fromPolling(t *testing.T, kafka *harness.Cluster) {
 // event may be lost.
 func withConcurrentWorker(t *testing.T, kafka *harness.Cluster) {
 	db := harness.Postgres(t).Database(t)
-	oldTable(t, db, "parcel")
+	aggregate, topic := newAggregate(t, kafka)
+	oldTable(t, db, aggregate)
 	db.Exec(t, "DELETE FROM outbox_events")
-	if _, err := kadm.NewClient(kafka.Client(t)).CreateTopic(t.Context(), 1, 1, nil, "events.parcel"); err != nil {
-		t.Fatal(err)
-	}
 
 	at := []string{"DATABASE_URL=" + db.URL(), "KAFKA_BROKERS=" + kafka.Brokers()}
 	environ := append(slices.Clone(at), "REPLICATION_SLOT="+db.Name, "HTTP_ADDR=127.0.0.1:0", "LOG_FORMAT=json",
@@ -228,7 +232,7 @@ func withConcurrentWorker(t *testing.T, kafka *harness.Cluster) {
 		t.Fatal(up.Log())
 	}
 
-	load := write(t, db, "parcel")
+	load := write(t, db, aggregate)
 	old := fixture.Program(t, filepath.Join(programs(t), outboxWorker), at)
 	relay := fixture.Command(t, environ, "run").Ready(t)
 	db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 2000 FROM outbox_events WHERE status = 'SENT'")
@@ -237,7 +241,7 @@ func withConcurrentWorker(t *testing.T, kafka *harness.Cluster) {
 	written := <-load.done
 	db.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox_events WHERE status <> 'SENT' OR processed_at IS NULL")
 	relay.Stop(t)
-	a := readTopicStats(t, kafka, "events.parcel", written)
+	a := readTopicStats(t, kafka, topic, written)
 	if a.missing > 0 || a.polled == 0 || a.relayed == 0 {
 		t.Error(a)
 	}

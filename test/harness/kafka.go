@@ -278,6 +278,13 @@ func (c *Cluster) DirectClient(t testing.TB, opts ...kgo.Opt) *kgo.Client {
 func (c *Cluster) Topic(t testing.TB, partitions int) string {
 	t.Helper()
 	topic := Name(t)
+	c.CreateTopic(t, topic, partitions)
+	return topic
+}
+
+// CreateTopic creates a topic that is deleted when the test ends. No other test may use its name.
+func (c *Cluster) CreateTopic(t testing.TB, topic string, partitions int) {
+	t.Helper()
 	admin := kadm.NewClient(c.Client(t))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -299,7 +306,7 @@ func (c *Cluster) Topic(t testing.TB, partitions int) string {
 			t.Fatalf("describe topic %s: %v", topic, err)
 		}
 		if !errors.Is(topics[topic].Err, kerr.UnknownTopicOrPartition) {
-			return topic
+			return
 		}
 		if ctx.Err() != nil {
 			t.Fatalf("the broker does not know topic %s", topic)
