@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/caarlos0/env/v11"
+	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/migrations"
@@ -46,6 +48,10 @@ type Load struct {
 	PayloadSize int           // bytes, at least about 40; default 300
 	Pause       time.Duration // between a writer's transactions; default 20 ms, or none if Until is set
 	Until       int           // rows of all writers together; 0: until the context ends
+
+	// Backlog is the number of pending rows from which Pause is ten times as long, so that a relay that starts slowly
+	// does not make the test expensive. It requires the column published_at and a server that stays up. 0: no limit.
+	Backlog int
 }
 
 // Run writes until Until rows are committed or ctx ends, surviving server restarts. It returns the
@@ -58,13 +64,19 @@ func (l Load) Run(ctx context.Context, t testing.TB, db *harness.Database, table
 		writers[i] = NewWriter(t, db, table)
 	}
 
+	var lagging atomic.Bool
+	if l.Backlog > 0 {
+		stop := l.watchBacklog(t, db, table, &lagging)
+		defer stop()
+	}
+
 	group, ctx := errgroup.WithContext(ctx)
 	for i, w := range writers {
 		share := l.Until / l.Writers
 		if i < l.Until%l.Writers {
 			share++
 		}
-		group.Go(func() error { return l.write(ctx, w, i, share) })
+		group.Go(func() error { return l.write(ctx, w, i, share, &lagging) })
 	}
 
 	if err := group.Wait(); err != nil {
@@ -88,8 +100,48 @@ func (l *Load) defaults() {
 	}
 }
 
+// watchBacklog records whether at least Backlog rows are pending, until stop is called.
+func (l *Load) watchBacklog(t testing.TB, db *harness.Database, table outbox.Table, lagging *atomic.Bool) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var group errgroup.Group
+	group.Go(func() error {
+		if err := l.pollBacklog(ctx, db, table, lagging); ctx.Err() == nil {
+			return err
+		}
+		return nil
+	})
+
+	return func() {
+		cancel()
+		if err := group.Wait(); err != nil {
+			t.Errorf("load: count the pending rows: %v", err)
+		}
+	}
+}
+
+func (l *Load) pollBacklog(ctx context.Context, db *harness.Database, table outbox.Table, lagging *atomic.Bool) error {
+	conn, err := pgx.Connect(ctx, db.URL())
+	if err != nil {
+		return err
+	}
+	defer conn.Close(context.WithoutCancel(ctx))
+
+	for ctx.Err() == nil {
+		var pending int
+		queryCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*commitLimit) // pgx closes an interrupted connection in the background
+		err := conn.QueryRow(queryCtx, "SELECT count(*) FROM "+table.SQL()+" WHERE published_at IS NULL").Scan(&pending)
+		cancel()
+		if err != nil {
+			return err
+		}
+		lagging.Store(pending >= l.Backlog)
+		time.Sleep(100 * time.Millisecond)
+	}
+	return nil
+}
+
 // write runs one writer until it has committed share rows or ctx ends.
-func (l *Load) write(ctx context.Context, w *Writer, number, share int) error {
+func (l *Load) write(ctx context.Context, w *Writer, number, share int, lagging *atomic.Bool) error {
 	if l.Until > 0 && share == 0 {
 		return nil
 	}
@@ -120,9 +172,14 @@ func (l *Load) write(ctx context.Context, w *Writer, number, share int) error {
 			return err
 		}
 
+		pause := l.Pause
+		if lagging.Load() {
+			pause *= 10
+		}
+
 		select {
 		case <-ctx.Done():
-		case <-time.After(l.Pause):
+		case <-time.After(pause):
 		}
 	}
 	return nil

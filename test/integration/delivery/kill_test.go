@@ -34,7 +34,7 @@ func TestRestartsUnderLoad(t *testing.T) {
 
 			f := fixture.New(t, opts...)
 			b := f.Binary(t).Ready(t)
-			load := startPacedLoad(t, f)
+			load := f.StartLoad(t, oracle.Load{Rows: 3, Backlog: 600}) // the rows of one second
 
 			for range *kills {
 				f.More(t, 200)
@@ -50,7 +50,7 @@ func TestRestartsUnderLoad(t *testing.T) {
 			}
 
 			b.Ready(t)
-			committed := load.stop(t)
+			committed := load.Stop()
 			f.Settled(t)
 			b.Stop(t)
 			if v := f.Verify(t, committed); v.Duplicates > 0 && (c.signal == "SIGTERM" || c.delivery == "exactly-once") {
