@@ -190,6 +190,7 @@ func openStore(t *testing.T, f *fixture.Fixture) (deadletter.Store, *pgx.Conn, d
 func TestIndexesChangeNoResult(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
+	f.DB.Exec(t, "ALTER DATABASE "+f.DB.Name+" SET jit = off") // as in the relay's sessions
 	f.DB.Exec(t, `ALTER TABLE outbox_dead_letter ALTER letter SET INCREMENT 7; SELECT setseed(0);
 		INSERT INTO outbox_dead_letter (id, event_id, letter_key, letter_topic, letter_reason, letter_request, letter_done_at, letter_rest)
 		SELECT n, gen_random_uuid(),
