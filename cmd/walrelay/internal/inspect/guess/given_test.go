@@ -39,7 +39,7 @@ func TestGuessesAndGivenSettings(t *testing.T) {
 
 		{name: "UTC names", columns: []string{"payload jsonb", "SentAtUtc" + timestamp, "OccurredAtUtc" + timestamp + " | notnull", "AbandonedAtUtc" + timestamp},
 			want: []string{"[SentAtUtc: published at]", "[OccurredAtUtc: created at]", "\nOUTBOX_PENDING=SentAtUtc,AbandonedAtUtc\n"}},
-		{name: "other endings", columns: []string{"payload jsonb", "utc_dispatched_date_time" + timestamp}, want: []string{"_time: published at]"}},
+		{name: "a time that writers may set", columns: []string{"payload jsonb", "produced_time" + timestamp}, absent: []string{"published at]"}},
 		{name: "two UTC names", columns: []string{"payload jsonb", "SentAtUtc" + timestamp, "ProcessedAt" + timestamp, "Created" + timestamp},
 			want: []string{"SentAtUtc could also be"}},
 		{name: "unrelated UTC names", columns: []string{"payload jsonb", "LockedUntilUtc" + timestamp, "SendAtUtc" + timestamp + " | notnull"},
@@ -84,5 +84,14 @@ func TestGuessesAndGivenSettings(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// Otherwise inspect would no longer choose the outbox next to it.
+func TestAuditLogIsNoLikelyOutbox(t *testing.T) {
+	table := describe(t, "audit_events", "id bigint | pk serial", "entity_id text", "event_type text", "message character varying(255)")
+	g := Of(table)
+	if why := g.Likely(table); why != "" {
+		t.Errorf("it looks like an outbox because of %s", why)
 	}
 }

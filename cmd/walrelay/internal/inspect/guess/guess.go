@@ -31,7 +31,8 @@ type Guess struct {
 	Time  string `json:"-"` // column with the event's creation time
 	Order string `json:"-"` // column that polling orders by; may be empty
 
-	answers []answer
+	answers     []answer
+	weakPayload bool // a short varchar, which a log of events has too
 }
 
 // Finding is the mapping of one column, with the evidence for it.
@@ -222,9 +223,13 @@ func (g *guesser) mapOtherPayload() {
 		g.warnAssumedPayload("name")
 	}
 
-	if given, ok := g.givenColumn(Payload); ok && !g.has(Payload) {
+	given, isGiven := g.givenColumn(Payload)
+	if isGiven && !g.has(Payload) {
 		g.assign(Payload, given.column, given.fields, Payload.variable())
 	}
+
+	c, found := g.table.column(g.roles[Payload].column)
+	g.result.weakPayload = found && !isGiven && !c.fitsPayload()
 }
 
 // mapPayloadByType falls back to the only column that fits. Several make the payload ambiguous.

@@ -150,8 +150,7 @@ var validTopic = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompil
 // commonPrefixes are prefixes that some schemas put on every column name.
 var commonPrefixes = []string{"outboxmessage", "outboxevent", "outbox", "domainevent", "integrationevent", "event", "message", "msg", "kafka", "evt"}
 
-// nameVariants returns the normalised name, followed by its forms without a zone or a common prefix. For a
-// timestamp, it adds each form with "at" in place of an ending such as "date".
+// nameVariants returns the normalised name, followed by its forms without a zone or a common prefix.
 func (c Column) nameVariants() []string {
 	all := []string{normalise(c.Name), c.nameWithoutZone()}
 	for _, b := range commonPrefixes {
@@ -159,16 +158,8 @@ func (c Column) nameVariants() []string {
 			all = append(all, rest)
 		}
 	}
-
-	if c.is(timestamp) {
-		for _, name := range all[1:] {
-			all = append(all, timeEnding.ReplaceAllString(name, "at"))
-		}
-	}
 	return all
 }
-
-var timeEnding = regexp.MustCompile(`(on|date|time|datetime|timestamp|ts)$`)
 
 // nameWithoutZone returns the normalised name, without the "utc" in that of a timestamp such as SentAtUtc.
 func (c Column) nameWithoutZone() string {
