@@ -50,7 +50,7 @@ func (o *Outbox) UnknownColumns(info Info) (all []UnknownColumn) {
 
 		variable := "OUTBOX_COLUMN_" + strings.ToUpper(s.standard)
 		remedy := "correct the name, which is case-sensitive"
-		if near := info.similarColumn(column); near != "" {
+		if near := similarColumn(column, o.candidateColumns(info, s.standard, field)); near != "" {
 			remedy = fmt.Sprintf("set %s=%s if you meant that column", variable, plain.Quote(near+field))
 		}
 
@@ -63,11 +63,26 @@ func (o *Outbox) UnknownColumns(info Info) (all []UnknownColumn) {
 	return all
 }
 
+// candidateColumns omits the columns that have another job, because a wrong suggestion would change the records
+// without a further warning. A field can be part of any column, and the key can be the aggregate id.
+func (o *Outbox) candidateColumns(info Info, setting, field string) (names []string) {
+	c := o.Columns
+	taken := []string{c.ID, c.EventID, c.AggregateType, c.AggregateID, c.EventType, c.Payload, c.Headers, c.Topic, c.PartitionKey,
+		c.CreatedAt, c.PublishedAt, c.Attempts, c.Error}
+	for _, column := range info.Columns {
+		shared := field != "" || (setting == "partition_key" && column.Name == c.AggregateID)
+		if shared || !slices.Contains(taken, column.Name) {
+			names = append(names, column.Name)
+		}
+	}
+	return names
+}
+
 // similarColumn returns the column of which name is probably a misspelling, or "".
-func (info Info) similarColumn(name string) string {
+func similarColumn(name string, columns []string) string {
 	var lower []string
-	for _, c := range info.Columns {
-		lower = append(lower, strings.ToLower(c.Name))
+	for _, column := range columns {
+		lower = append(lower, strings.ToLower(column))
 	}
 
 	near, distance := spelling.Nearest(strings.ToLower(name), lower)
@@ -75,7 +90,7 @@ func (info Info) similarColumn(name string) string {
 	if distance > tolerance || distance >= len(name) {
 		return ""
 	}
-	return info.Columns[slices.Index(lower, near)].Name
+	return columns[slices.Index(lower, near)]
 }
 
 // missingColumnError reports a required column that the catalog lacks. The text of the ShapeError

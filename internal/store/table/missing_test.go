@@ -10,7 +10,7 @@ import (
 
 func TestUnknownColumns(t *testing.T) {
 	var info Info
-	for _, name := range []string{"id", "tenant_id", "payload", "created_at", "Sent On", "a.b"} {
+	for _, name := range []string{"id", "event_id", "aggregate_id", "tenant_id", "payload", "created_at", "Sent On", "a.b"} {
 		info.Columns = append(info.Columns, decoder.Column{Name: name})
 	}
 
@@ -30,6 +30,9 @@ func TestUnknownColumns(t *testing.T) {
 		{outbox.Columns{Topic: "headers.topic"}, "headers", noSuggestion},
 		{outbox.Columns{CreatedAt: "created.at"}, "created.at", "set OUTBOX_COLUMN_CREATED_AT=created_at "},
 		{outbox.Columns{PublishedAt: "sent_on"}, "sent_on", "set OUTBOX_COLUMN_PUBLISHED_AT='Sent On' "},
+		{outbox.Columns{PartitionKey: "parent_id", EventID: "event_id", Topic: "tenant_id"}, "parent_id", noSuggestion},
+		{outbox.Columns{PartitionKey: "agregate_id", AggregateID: "aggregate_id"}, "agregate_id", "set OUTBOX_COLUMN_PARTITION_KEY=aggregate_id "},
+		{outbox.Columns{Topic: "paylod.topic", Payload: "payload"}, "paylod", "set OUTBOX_COLUMN_TOPIC=payload.topic "},
 		{outbox.Columns{PublishedAt: "relayed"}, "relayed", noSuggestion},
 		{outbox.Columns{Attempts: "n"}, "n", noSuggestion},
 		{outbox.Columns{Error: "payload.error"}, "payload.error", noSuggestion},
