@@ -10,9 +10,11 @@ ARGS     ?=
 RELEASE  := 28484bc6
 
 # Build everything as it is released. A mix of settings would compile each package twice. With -trimpath, other
-# clones and the builds of earlier releases also share Go's build cache.
+# clones and the builds of earlier releases also share Go's build cache. The binaries are stripped, so our own
+# packages, which are compiled most often, need no debugging information.
+BUILD_FLAGS        := -trimpath -gcflags=walrelay/...=-dwarf=false
 export CGO_ENABLED := 0
-export GOFLAGS     := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
+export GOFLAGS     := $(strip $(filter-out $(BUILD_FLAGS),$(shell $(GO) env GOFLAGS)) $(BUILD_FLAGS))
 
 .DEFAULT_GOAL := help
 
