@@ -46,5 +46,5 @@ func (ps patterns) check(topic string) error {
 	if ps.allow(topic) {
 		return nil
 	}
-	return unroutable("topic %s matches no pattern of ROUTER_TOPIC_ALLOW: correct the row, or allow the topic", clip(topic))
+	return unroutable("topic %s matches no pattern of ROUTER_TOPIC_ALLOW: allow the topic, or correct the row", clip(topic))
 }
