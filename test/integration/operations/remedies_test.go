@@ -76,7 +76,7 @@ var breakages = []breakage{
 	// Columns and indexes.
 	{name: "no index", after: "ALTER TABLE outbox DROP CONSTRAINT outbox_pkey, DROP CONSTRAINT outbox_event_id_key", problem: "has no index", follow: paste},
 	{name: "no row id", columns: "id text" + withTimes, unused: true, settings: []string{"OUTBOX_COLUMN_ID=row_id", "RELAY_EXISTING_ROWS=publish"},
-		command: "migrate up", problem: "without a column", follow: func(o *operator) {
+		command: "migrate up", problem: `has no column "row_id"`, follow: func(o *operator) {
 			o.paste()
 			o.set()
 			o.Walrelay(o.t, 0, "migrate", "up")
