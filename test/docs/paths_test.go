@@ -44,3 +44,11 @@ func TestTheProgramRefersToExistingPages(t *testing.T) {
 		}
 	}
 }
+
+// The errors of e21094a4 for a dropped column send the operator to this heading, to learn how to avoid resending all rows.
+func TestTheHeadingThatAReleaseCitesExists(t *testing.T) {
+	const page, anchor = "docs/migrate/preparing-for-mark.md", "a-dropped-column"
+	if !anchors(read(t, page))[anchor] {
+		t.Errorf("%s lacks the heading %s", page, anchor)
+	}
+}
