@@ -37,17 +37,17 @@ func (c *consumer) listEndOffsets(ctx context.Context) (kadm.ListedOffsets, erro
 
 // newestLeaderEpochs asks every broker, and ignores those that do not answer. It returns nothing if there is only one.
 func (c *consumer) newestLeaderEpochs(ctx context.Context) (map[topicPartition]int32, error) {
-	brokers, err := c.admin.ListBrokers(ctx)
-	if err != nil || len(brokers) < 2 {
+	cluster, err := c.admin.BrokerMetadata(ctx) // ListBrokers would load every topic of the cluster
+	if err != nil || len(cluster.Brokers) < 2 {
 		return nil, err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 
-	views := make([]*kmsg.MetadataResponse, len(brokers))
+	views := make([]*kmsg.MetadataResponse, len(cluster.Brokers))
 	var group sync.WaitGroup
-	for i, broker := range brokers {
+	for i, broker := range cluster.Brokers {
 		group.Go(func() { views[i] = c.metadataOf(ctx, broker.NodeID) })
 	}
 	group.Wait()

@@ -60,3 +60,31 @@ func TestEndOffsetsComeFromTheCurrentLeader(t *testing.T) {
 		})
 	}
 }
+
+// The metadata of a large shared cluster would exceed the audit's memory.
+func TestEndOffsetsNeedNoOtherTopics(t *testing.T) {
+	t.Parallel()
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(2), kfake.SeedTopics(1, "events"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cluster.Close()
+
+	cluster.ControlKey(kmsg.Metadata.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
+		if request.(*kmsg.MetadataRequest).Topics == nil {
+			t.Error("the audit has requested the metadata of all topics")
+		}
+		return nil, nil, false
+	})
+
+	client, err := newClient(sink.Config{Brokers: cluster.ListenAddrs()}, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+
+	reading := consumer{client: client, admin: kadm.NewClient(client), names: []string{"events"}}
+	if _, err := reading.listEndOffsets(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
