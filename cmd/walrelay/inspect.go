@@ -123,20 +123,14 @@ func (p *inspectPrinter) inspect(ctx context.Context, table string) (err error) 
 	return p.report(r)
 }
 
-// choose lists the candidate tables. If exactly one is publishable, it returns that name.
+// choose lists the candidate tables. If one is the likeliest, it returns that name.
 func (p *inspectPrinter) choose(ctx context.Context, conn *pgx.Conn) (string, error) {
 	all, err := inspect.Candidates(ctx, conn, os.Environ())
 	if err != nil {
 		return "", err
 	}
 
-	var names []string
-	for _, c := range all {
-		if c.Refused == "" {
-			names = append(names, c.Name)
-		}
-	}
-
+	names := inspect.Likeliest(all)
 	switch {
 	case p.json: // always a list, so that scripts get one format
 		return "", p.encode(append([]inspect.Candidate{}, all...))

@@ -215,3 +215,25 @@ func TestInspectCountsRowsByTheGivenSettings(t *testing.T) {
 		})
 	}
 }
+
+// A table that only has outbox in its name often has a short varchar such as value or message.
+func TestInspectPrefersTheTableWithAUsualPayload(t *testing.T) {
+	db := harness.Postgres(t).Database(t)
+	db.Exec(t, `CREATE TABLE shop_outbox (id bigserial PRIMARY KEY, topic text NOT NULL, message jsonb, published_at timestamptz);
+		CREATE TABLE outbox_errors (id bigserial PRIMARY KEY, message varchar(255))`)
+
+	for _, payload := range []string{"", "message"} {
+		t.Setenv("OUTBOX_COLUMN_PAYLOAD", payload)
+		for _, args := range [][]string{nil, {"--env"}} {
+			code, stdout, stderr := runInspect(t, db, args...)
+			if code != exitOK || !strings.Contains(stdout, "OUTBOX_TABLE=public.shop_outbox\n") || strings.Contains(stdout, "For details") {
+				t.Errorf("%v with the payload %q: exit code %d\n%s%s", args, payload, code, stdout, stderr)
+			}
+		}
+	}
+
+	db.Exec(t, "ALTER TABLE shop_outbox ALTER message TYPE varchar(255)")
+	if code, _, stderr := runInspect(t, db, "--env"); code == exitOK || !strings.Contains(stderr, "2 tables look like an outbox") {
+		t.Errorf("with two short payloads: exit code %d, %s", code, stderr)
+	}
+}

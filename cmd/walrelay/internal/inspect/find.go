@@ -24,7 +24,8 @@ type Candidate struct {
 	Refused  string       `json:"refused,omitempty"` // why it cannot be published; empty if it can
 	SetUp    bool         `json:"set_up,omitempty"`  // walrelay's tables exist for it
 
-	columns string // names and types, for comparing tables
+	columns      string // names and types, for comparing tables
+	shortPayload bool
 }
 
 // Candidates lists the tables that look like an outbox, publishable ones first. Of the
@@ -52,18 +53,38 @@ func Candidates(ctx context.Context, conn *pgx.Conn, environ []string) ([]Candid
 		g := guess.Of(t)
 		if why := g.Likely(t); why != "" {
 			all = append(all, Candidate{
-				Table:    t.Name,
-				Name:     t.Name.String(),
-				Evidence: why,
-				Refused:  g.Refused,
-				SetUp:    slices.Contains(setUp, t.Name),
-				columns:  shape(t),
+				Table:        t.Name,
+				Name:         t.Name.String(),
+				Evidence:     why,
+				Refused:      g.Refused,
+				SetUp:        slices.Contains(setUp, t.Name),
+				columns:      shape(t),
+				shortPayload: g.ShortPayload,
 			})
 		}
 	}
 
 	slices.SortStableFunc(all, func(a, b Candidate) int { return strings.Compare(a.Refused, b.Refused) })
 	return all, nil
+}
+
+// Likeliest returns the names of the publishable tables. Those whose payload is a short varchar count only if there is no other.
+func Likeliest(all []Candidate) []string {
+	var usual, short []string
+	for _, c := range all {
+		switch {
+		case c.Refused != "":
+		case c.shortPayload:
+			short = append(short, c.Name)
+		default:
+			usual = append(usual, c.Name)
+		}
+	}
+
+	if len(usual) == 0 {
+		return short
+	}
+	return usual
 }
 
 func shape(t guess.Table) string {

@@ -3,7 +3,6 @@ package printer
 import (
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -53,8 +52,8 @@ func Candidates(w io.Writer, all []inspect.Candidate) {
 				strings.Join(names, ", ")))
 	}
 
-	if publishable := slices.DeleteFunc(slices.Clone(all), func(c inspect.Candidate) bool { return c.Refused != "" }); len(publishable) > 1 {
-		fmt.Fprintf(w, "For details: walrelay inspect %s\n", ShellWord(publishable[0].Name))
+	if names := inspect.Likeliest(all); len(names) > 1 {
+		fmt.Fprintf(w, "For details: walrelay inspect %s\n", ShellWord(names[0]))
 	}
 }
 

@@ -31,8 +31,10 @@ type Guess struct {
 	Time  string `json:"-"` // column with the event's creation time
 	Order string `json:"-"` // column that polling orders by; may be empty
 
-	answers     []answer
-	weakPayload bool // a short varchar, which a log of events has too
+	ShortPayload bool `json:"-"` // a short varchar, which tables of logs and settings have too
+
+	answers      []answer
+	payloadGiven bool
 }
 
 // Finding is the mapping of one column, with the evidence for it.
@@ -229,7 +231,8 @@ func (g *guesser) mapOtherPayload() {
 	}
 
 	c, found := g.table.column(g.roles[Payload].column)
-	g.result.weakPayload = found && !isGiven && !c.fitsPayload()
+	g.result.ShortPayload = found && !c.fitsPayload()
+	g.result.payloadGiven = isGiven
 }
 
 // mapPayloadByType falls back to the only column that fits. Several make the payload ambiguous.

@@ -127,7 +127,7 @@ func (g *Guess) Likely(t Table) string {
 		return "the columns of " + g.Library
 	case strings.Contains(name, "outbox"):
 		return "its name"
-	case g.Refused != "" || !has("payload") || g.weakPayload:
+	case g.Refused != "", !has("payload"), g.ShortPayload && !g.payloadGiven:
 		return ""
 	}
 
