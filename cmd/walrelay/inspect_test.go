@@ -237,3 +237,21 @@ func TestInspectPrefersTheTableWithAUsualPayload(t *testing.T) {
 		t.Errorf("with two short payloads: exit code %d, %s", code, stderr)
 	}
 }
+
+func TestInspectExplainsAGivenTimeOfAnotherType(t *testing.T) {
+	db := harness.Postgres(t).Database(t)
+	db.Exec(t, `CREATE TABLE outbox (id bigserial PRIMARY KEY, topic text NOT NULL, payload jsonb, published_at timestamptz, millis bigint);
+		INSERT INTO outbox (topic, payload, millis) VALUES ('orders', '{}', 1)`)
+
+	for _, given := range []string{"OUTBOX_COLUMN_CREATED_AT=millis", "OUTBOX_COLUMN_CREATED_AT=payload.time", "OUTBOX_COLUMN_PUBLISHED_AT=millis"} {
+		t.Run(given, func(t *testing.T) {
+			name, value, _ := strings.Cut(given, "=")
+			t.Setenv(name, value)
+
+			code, stdout, stderr := runInspect(t, db, "outbox", "--json")
+			if code != exitOK || !strings.Contains(stdout, "must be timestamptz") || !strings.Contains(stdout, `"fate": "open"`) {
+				t.Errorf("exit code %d\n%s%s", code, stdout, stderr)
+			}
+		})
+	}
+}

@@ -61,6 +61,10 @@ func (g *guesser) givenColumn(r Role) (columnPath, bool) {
 
 func (g *guesser) followColumn(r Role) {
 	given, found := g.givenColumn(r)
+	if found && (r == CreatedAt || r == PublishedAt) && !g.table.IsTimestamp(given.column) {
+		return // the rows cannot be counted by it
+	}
+
 	unmapped := g.table.Given[r.variable()] == decoder.None && r != ID && r != Payload
 	if (!found && !unmapped) || given == g.roles[r] {
 		return
