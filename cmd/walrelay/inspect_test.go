@@ -255,3 +255,26 @@ func TestInspectExplainsAGivenTimeOfAnotherType(t *testing.T) {
 		})
 	}
 }
+
+// The report has only the largest groups of rows, so a group for each lease would crowd out the pending rows.
+func TestInspectCountsPendingRowsAmongManyLeases(t *testing.T) {
+	db := harness.Postgres(t).Database(t)
+	db.Exec(t, `CREATE TABLE outbox (id bigserial PRIMARY KEY, topic text NOT NULL, payload text, status text NOT NULL DEFAULT 'NEW', lease int);
+		INSERT INTO outbox (topic, payload, status, lease) SELECT 'orders', '{}', 'SENT', i / 3 FROM generate_series(0, 89) i;
+		INSERT INTO outbox (topic, payload, lease) VALUES ('orders', '{}', NULL), ('orders', '{}', 7)`)
+
+	for given, want := range map[string]string{
+		"OUTBOX_PUBLISHED=status=SENT,lease": "pending rows (2)",
+		"OUTBOX_PENDING=status=NEW,lease":    "pending rows (1)",
+		"OUTBOX_PENDING=status=NEW,lease=7":  "pending rows (1)",
+	} {
+		t.Run(given, func(t *testing.T) {
+			name, value, _ := strings.Cut(given, "=")
+			t.Setenv(name, value)
+
+			if _, stdout, stderr := runInspect(t, db, "outbox", "--json"); !strings.Contains(stdout, want) {
+				t.Errorf("missing %q:\n%.2000s%s", want, stdout, stderr)
+			}
+		})
+	}
+}

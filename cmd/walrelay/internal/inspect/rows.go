@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
 )
 
@@ -52,11 +53,7 @@ const (
 func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) error {
 	var list []string
 	for _, name := range r.StateColumns {
-		column := pgx.Identifier{name}.Sanitize()
-		if t.IsTimestamp(name) {
-			column = fmt.Sprintf("CASE WHEN %s IS NOT NULL THEN 'a time' END", column)
-		}
-		list = append(list, column+"::text")
+		list = append(list, r.stateSQL(t, name))
 	}
 
 	at := "NULL"
@@ -130,6 +127,33 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 	return nil
 }
 
+// stateSQL returns the expression by which a column groups the rows. One of GivenColumns can be a lease
+// or a tenant, whose many values would exceed maxGroups, so only those in the settings are told apart.
+func (r *Report) stateSQL(t *guess.Table, name string) string {
+	column := pgx.Identifier{name}.Sanitize()
+	if t.IsTimestamp(name) {
+		return fmt.Sprintf("CASE WHEN %s IS NOT NULL THEN 'a time' END::text", column)
+	}
+	if !slices.Contains(r.GivenColumns, name) {
+		return column + "::text"
+	}
+
+	conditions := slices.Clone(r.Pending)
+	if r.Published != nil {
+		conditions = append(conditions, *r.Published)
+	}
+
+	var values []string
+	for _, c := range conditions {
+		if c.Column == name && c.Value != guess.Null {
+			values = append(values, postgres.Literal(c.Value))
+		}
+	}
+
+	return fmt.Sprintf("CASE WHEN %[1]s::text = ANY (ARRAY[%[2]s]::text[]) THEN %[1]s::text WHEN %[1]s IS NOT NULL THEN 'another value' END",
+		column, strings.Join(values, ", "))
+}
+
 // skipsExistingRows reports whether RELAY_AFTER_PUBLISH is keep, with which only new rows are published by default.
 func (r *Report) skipsExistingRows(given map[string]string) bool {
 	const name = "RELAY_AFTER_PUBLISH"
@@ -142,7 +166,7 @@ func (r *Report) skipsExistingRows(given map[string]string) bool {
 func (r *Report) refineGuess(t *guess.Table) {
 	for i := range t.Columns {
 		c := &t.Columns[i]
-		if !slices.Contains(r.StateColumns, c.Name) || t.IsTimestamp(c.Name) {
+		if !slices.Contains(r.StateColumns, c.Name) || slices.Contains(r.GivenColumns, c.Name) || t.IsTimestamp(c.Name) {
 			continue
 		}
 

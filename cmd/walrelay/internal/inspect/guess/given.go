@@ -107,6 +107,9 @@ func (g *guesser) givenConditions(variable string) (all []Condition) {
 	}
 
 	for _, s := range states {
+		if !slices.Contains(g.result.StateColumns, s.Name) {
+			g.result.GivenColumns = append(g.result.GivenColumns, s.Name)
+		}
 		g.addStateColumn(s.Name)
 		if f := g.findings[s.Name]; f.Roles == "" || f.Roles == "state" {
 			f.Roles = "state"

@@ -26,6 +26,7 @@ type Guess struct {
 	Published       *Condition  `json:"-"` // the status written after publishing
 	PublishedColumn string      `json:"-"` // the timestamp written after publishing
 	StateColumns    []string    `json:"-"` // every column involved
+	GivenColumns    []string    `json:"-"` // those that only OUTBOX_PENDING or OUTBOX_PUBLISHED involves
 	Undecided       bool        `json:"-"` // only a status tells which rows are pending, and its values are unknown
 
 	Time  string `json:"-"` // column with the event's creation time
