@@ -78,6 +78,19 @@ func TestDoctorIgnoresTheRowsOfKeep(t *testing.T) {
 	}
 }
 
+func TestDoctorKnowsThatReshardIsNoFirstStart(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_AFTER_PUBLISH", "keep"), fixture.Set("RELAY_SHARDS", "2"))
+	f.Walrelay(t, 0, "reshard", "2")
+	expectNoPublishingWarning(t, f, "before the first start")
+
+	r := f.Binary(t).Ready(t)
+	insertOldEvent(t, f)
+	f.Events(t, 1)
+	r.Stop(t)
+	fixture.Contains(t, publishingWarnings(t, f), "warn: ", "expected after a deliberate stop")
+}
+
 // No other check of doctor knows this cause, and the event is only seconds old.
 func TestDoctorReportsTheErrorThatStopsTheRelay(t *testing.T) {
 	t.Parallel()

@@ -129,6 +129,7 @@ type checker struct {
 	shared *shared
 
 	tableUsable bool // the outbox has the required columns, and the role its privileges
+	newShards   bool // no shard has had a leader; history does not tell, because walrelay reshard also sets it
 
 	// These are for compareRecords.
 	rows    []sampledRow

@@ -145,6 +145,7 @@ func (d *database) runChecks(ctx context.Context) routes {
 	d.checkFunctions(ctx)
 	d.checkMessages(ctx)
 	d.history = state.ReadHistory(ctx, d.conn, &d.outbox, d.server)
+	d.newShards = d.hasOnlyNewShards(ctx)
 	d.nameCheckpoints(ctx)
 
 	if !d.checkTopicColumns() {

@@ -25,6 +25,16 @@ func (d *database) loadShards(ctx context.Context) error {
 	return nil
 }
 
+// hasOnlyNewShards reports whether RELAY_SHARDS is above 1, and no shard has had a leader.
+func (d *database) hasOnlyNewShards(ctx context.Context) bool {
+	for _, m := range d.shards {
+		if state.For(m.Outbox).HadLeader(ctx, d.conn, d.server) {
+			return false
+		}
+	}
+	return len(d.shards) > 0
+}
+
 // checkSharding compares RELAY_SHARDS with the table, and reports whether the relay would publish. It is
 // silent if neither has shards.
 func (d *database) checkSharding(ctx context.Context) bool {
