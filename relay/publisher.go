@@ -8,6 +8,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/router"
@@ -73,6 +74,9 @@ func (p *publisher) Publish(ev *outbox.Event, token uint64, to delivery.Acker) e
 // produce builds the event's record in e, and passes it to the sink. The sink owns e unless there is an error.
 func (p *publisher) produce(ev *outbox.Event, e *sink.Entry, token uint64, to delivery.Acker) error {
 	if err := p.router.Route(ev, &e.Record); err != nil {
+		if _, tooLarge := errors.AsType[*setup.ExpansionError](err); tooLarge {
+			p.sink.CountRefused(sink.TooLarge)
+		}
 		return err
 	}
 	if slices.Contains(p.paused, e.Record.Topic) {
