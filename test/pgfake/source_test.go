@@ -274,4 +274,5 @@ func work(srv *pgfake.Server, net *memnet.Network) {
 type oneTopic struct{}
 
 func (oneTopic) Known(*outbox.Event) string  { return "t" }
+func (oneTopic) Allows(string) bool          { return true }
 func (oneTopic) Key(ev *outbox.Event) []byte { return ev.Key() }

@@ -20,6 +20,7 @@ import (
 // Router is the only source of an event's topic and record key. See router.Router.
 type Router interface {
 	Known(*outbox.Event) (topic string)
+	Allows(topic string) bool
 	Key(*outbox.Event) []byte
 }
 
@@ -155,6 +156,7 @@ func (d *DeadLetters) SetFormer(columns checkpoint.DeadLetterColumns, completed 
 // AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic or the
 // topic is diverted, and reports whether it did. It returns false for a row whose topic or key is
 // unknown: that row must be dead-lettered as unpublishable, which blocks every row that could follow it.
+// So must a row of an unlisted topic, so that operators can select all such rows by their code.
 func (d *DeadLetters) AddIfBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position) bool {
 	reason := d.BlockReason(ev, row, at)
 	if reason != "" {
@@ -172,9 +174,9 @@ func (d *DeadLetters) BlockReason(ev *outbox.Event, row checkpoint.Row, at outbo
 	topic := d.Topic(ev)
 	switch {
 	case topic == "", ev.KeyUnread:
-	case d.Buffer.BlockedKeys().Blocks(topic, d.Key(ev), at):
+	case d.Buffer.BlockedKeys().Blocks(topic, d.Key(ev), at) && d.router.Allows(topic):
 		return checkpoint.Blocked
-	case slices.Contains(d.Diversion.topics, topic) && row.IsComplete():
+	case slices.Contains(d.Diversion.topics, topic) && row.IsComplete() && d.router.Allows(topic):
 		return checkpoint.Paused
 	}
 

@@ -50,6 +50,26 @@ func TestDeadLetterThresholdWarnings(t *testing.T) {
 	}
 }
 
+// unlistedTopic is a router whose only topic is outside ROUTER_TOPIC_ALLOW.
+type unlistedTopic struct{ oneTopic }
+
+func (unlistedTopic) Allows(string) bool { return false }
+
+// Each such row needs its own error, or dead-letter discard --code unroutable would remove only the first of a key.
+func TestRowOfAnUnlistedTopicIsNotBlocked(t *testing.T) {
+	for router, want := range map[Router]checkpoint.DeadLetterReason{oneTopic{}: checkpoint.Blocked, unlistedTopic{}: ""} {
+		h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), checkpoint.NewDeadLetterBuffer(true), router)
+		var keys checkpoint.BlockedKeys
+		keys.Block("t", []byte("a"), outbox.Position{})
+		h.Buffer.Begin(checkpoint.DeadLetterColumns{}, keys, nil)
+
+		row := checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}
+		if got := h.BlockReason(&outbox.Event{AggregateID: []byte("a")}, row, outbox.Position{}); got != want {
+			t.Errorf("%T: reason %q, want %q", router, got, want)
+		}
+	}
+}
+
 type byteCount int64
 
 func (c *byteCount) AddDeadLetterBytes(bytes int64) { *c += byteCount(bytes) }

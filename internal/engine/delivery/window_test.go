@@ -196,4 +196,5 @@ func TestFailureIsVisibleOnceDrained(t *testing.T) {
 type oneTopic struct{}
 
 func (oneTopic) Known(*outbox.Event) string  { return "t" }
+func (oneTopic) Allows(string) bool          { return true }
 func (oneTopic) Key(ev *outbox.Event) []byte { return ev.Key() }
