@@ -10,6 +10,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/statement"
+	"walrelay/internal/conn/topicdelay"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/table"
@@ -57,7 +58,8 @@ func (s *Source) startBackgroundRetry(ctx context.Context, conn *delivery.Locked
 		}
 	}
 
-	s.Shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows, "topics", topics)
+	s.Shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
+		"topics", topicdelay.First(topics), "topic_count", len(topics))
 	diversion.StartBackgroundRetry(r, topics)
 	return true, nil
 }

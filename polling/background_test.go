@@ -2,6 +2,8 @@ package polling
 
 import (
 	"log/slog"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -27,6 +29,27 @@ func TestRemainderIsNotRetriedInTheBackground(t *testing.T) {
 	}
 	if !starts() {
 		t.Error("the next background retry is affected too")
+	}
+}
+
+func TestBackgroundRetryLogsOnlyAFewTopics(t *testing.T) {
+	var log strings.Builder
+	s := &Source{Shared: &delivery.Shared{DeadLetters: new(delivery.DeadLetters), Log: slog.New(slog.NewTextHandler(&log, nil))}}
+	s.Shared.DeadLetters.Diversion.Begin(true)
+	var topics []string
+	for i := range 5000 {
+		topics = append(topics, "t"+strconv.Itoa(i))
+	}
+
+	if _, err := s.startBackgroundRetry(t.Context(), nil, &backgroundRetry{source: s}, topics, len(topics)); err != nil {
+		t.Fatal(err)
+	}
+
+	if want := `topics="[t0 t1 t2 t3 t4 t5 t6 t7 t8 t9]" topic_count=5000`; !strings.Contains(log.String(), want) {
+		t.Errorf("the log lacks %s: %.300s", want, log.String())
+	}
+	if diverted := len(s.Shared.DeadLetters.Diversion.Topics()); diverted != len(topics) {
+		t.Errorf("%d topics are diverted, want %d", diverted, len(topics))
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/base/timing"
+	"walrelay/internal/conn/topicdelay"
 	"walrelay/internal/store/deadletter"
 )
 
@@ -129,6 +130,6 @@ func (t *topicMonitor) retry(ctx context.Context, conn *pgx.Conn, topics []strin
 		t.retries[topic] = topicRetry{time.Now(), min(max(2*t.retries[topic].delay, minTopicRetryDelay), maxTopicRetryDelay)}
 	}
 
-	t.sources.log.Info("retrying dead letters because their topics are writable", "topics", topics, "rows", rows)
+	t.sources.log.Info("retrying dead letters because their topics are writable", "topics", topicdelay.First(topics), "topic_count", len(topics), "rows", rows)
 	return nil
 }

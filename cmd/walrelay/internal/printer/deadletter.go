@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -362,11 +363,12 @@ func suggestedEdit(table editedTable, l deadletter.Entry, fields []deadletter.Fi
 	return anyColumn, "'<the correct value>'"
 }
 
-// Groups prints what a request would cover.
+// Groups prints what a request would cover. groups has the largest first.
 func Groups(w io.Writer, request string, groups []deadletter.Group, blocked int) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(table, "TO %s\tREASON\tTOPIC\n", strings.ToUpper(request))
-	for _, g := range groups {
+	listed := min(len(groups), maxResultLines)
+	for _, g := range slices.Concat(groups[:listed], mergeByReason(groups[listed:])) {
 		fmt.Fprintf(table, "%d\t%s\t%s\n", g.Rows, Escape(string(g.Reason)), Escape(Dash(g.Topic)))
 	}
 
@@ -374,11 +376,29 @@ func Groups(w io.Writer, request string, groups []deadletter.Group, blocked int)
 		return err
 	}
 
+	if listed < len(groups) {
+		fmt.Fprintln(w, "Add --dry-run --json to list every topic.")
+	}
 	if blocked > 0 {
 		fmt.Fprintf(w, "%s blocked by them would be published afterwards.\n", Count(blocked, "row"))
 	}
 
 	return nil
+}
+
+// mergeByReason returns one group for each reason, with the number of its topics in place of a name.
+func mergeByReason(groups []deadletter.Group) (merged []deadletter.Group) {
+	rows := make(map[checkpoint.DeadLetterReason]int)
+	topics := make(map[checkpoint.DeadLetterReason]int)
+	for _, g := range groups {
+		rows[g.Reason] += g.Rows
+		topics[g.Reason]++
+	}
+
+	for _, reason := range slices.Sorted(maps.Keys(rows)) {
+		merged = append(merged, deadletter.Group{Reason: reason, Topic: "(" + Count(topics[reason], "more topic") + ")", Rows: rows[reason]})
+	}
+	return merged
 }
 
 // attempts formats the number of publish attempts. Blocked and paused rows have none.

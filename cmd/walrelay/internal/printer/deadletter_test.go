@@ -3,6 +3,8 @@ package printer
 import (
 	"errors"
 	"iter"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -98,6 +100,43 @@ func TestDryRun(t *testing.T) {
 1 row blocked by them would be published afterwards.
 `)
 	expect(t, printed(t, func(w *strings.Builder) error { return JSON(w, groups[:1]) }), `{"reason":"poison","topic":"t","rows":2}
+`)
+}
+
+// A bad release can give each event a topic of its own. The preview must still show that blocked rows would be discarded.
+func TestDryRunCountsTheSmallerGroupsByReason(t *testing.T) {
+	groups := []deadletter.Group{{Reason: "poison", Topic: "largest", Rows: 9}}
+	for i := range 5000 {
+		groups = append(groups, deadletter.Group{Reason: "poison", Topic: "t" + strconv.Itoa(i), Rows: 2})
+	}
+	groups = append(groups, deadletter.Group{Reason: "behind", Topic: "smallest", Rows: 1})
+
+	lines := strings.SplitAfter(printed(t, func(w *strings.Builder) error { return Groups(w, deadletter.Discard, groups, 0) }), "\n")
+	if len(lines) > 30 {
+		t.Fatalf("the preview has %d lines", len(lines))
+	}
+	expect(t, lines[1]+strings.Join(lines[maxResultLines:], ""), `9           poison  largest
+2           poison  t18
+1           behind  (1 more topic)
+9962        poison  (4981 more topics)
+Add --dry-run --json to list every topic.
+`)
+}
+
+func TestRequestResultCountsUnblockedPoisonRows(t *testing.T) {
+	poison := newDeadLetter(1, "a", "", "", "no topic")
+	unblocked := slices.Repeat([]deadletter.Change{{Before: poison, After: &poison}}, 500)
+	r := RequestResult{Program: "walrelay", Request: deadletter.Discard, Selected: Rows{1, chunks[deadletter.Change]()}, Blocked: Rows{503, chunks(unblocked...)}}
+
+	lines := strings.SplitAfter(printed(t, func(w *strings.Builder) error {
+		_, err := r.Print(w, false)
+		return err
+	}), "\n")
+	if len(lines) > 30 {
+		t.Fatalf("the output has %d lines", len(lines))
+	}
+	expect(t, strings.Join(lines[maxResultLines:], ""), `… and 480 more: walrelay dead-letter list
+1 row discarded, 3 rows unblocked and published
 `)
 }
 

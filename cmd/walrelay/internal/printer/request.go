@@ -10,7 +10,7 @@ import (
 	"walrelay/internal/store/deadletter"
 )
 
-// maxResultLines limits how many rows are listed individually.
+// maxResultLines limits how many rows or topics are listed individually.
 const maxResultLines = 20
 
 // RequestResult is the outcome of a retry or discard request.
@@ -95,11 +95,16 @@ func (r RequestResult) Print(w io.Writer, asJSON bool) (remaining int, err error
 	if asJSON {
 		return remaining, nil
 	}
-	if listed > maxResultLines {
-		fmt.Fprintf(w, "… and %d more: %s dead-letter list\n", listed-maxResultLines, r.Program)
-	}
+	r.printOmitted(w, listed)
 
 	return remaining, r.printTotals(w, r.Selected.Count-remaining)
+}
+
+// printOmitted counts those of a list's rows that exceed maxResultLines.
+func (r RequestResult) printOmitted(w io.Writer, rows int) {
+	if rows > maxResultLines {
+		fmt.Fprintf(w, "… and %d more: %s dead-letter list\n", rows-maxResultLines, r.Program)
+	}
 }
 
 func printOutcome(w io.Writer, l deadletter.Entry, what, why string) {
@@ -127,15 +132,23 @@ func (r RequestResult) printTotals(w io.Writer, resolved int) error {
 // printUnblocked lists the rows that the request unblocked in vain, and returns the number of published ones.
 func (r RequestResult) printUnblocked(w io.Writer) (published int, err error) {
 	published = r.Blocked.Count
+	poison := 0
 	for c, err := range r.Blocked.Changes {
 		if err != nil {
 			return 0, err
 		}
 		published--
-		if c.After.Reason == checkpoint.Poison {
+		if c.After.Reason != checkpoint.Poison {
+			continue
+		}
+
+		poison++
+		if poison <= maxResultLines {
 			printOutcome(w, c.Before, "held", "was unblocked, but cannot be published either: "+c.After.Error)
 		}
 	}
+
+	r.printOmitted(w, poison)
 	return published, nil
 }
 
