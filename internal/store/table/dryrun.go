@@ -137,7 +137,8 @@ func (o *Outbox) ExplainSettleError(err error) error {
 	case pg.Code == pgerrcode.InsufficientPrivilege && (pg.Routine == "check_enable_rls" || pg.Routine == "ExecWithCheckOptions"):
 		remedy = fmt.Sprintf("row-level security rejects the statement or one of its triggers: create a policy that allows it for role %q", o.Database.User)
 	case pg.Code == pgerrcode.InsufficientPrivilege:
-		remedy = "grant the missing privilege (" + o.Command("migrate role") + " prints the grants), including on tables that triggers write to"
+		remedy = "grant the missing privilege (" + o.Command("migrate role") + " prints the grants, " + RoleNameAdvice +
+			"), including on tables that triggers write to"
 	case postgres.IsUnresolvedInFunction(err):
 		remedy = postgres.OwnPathAdvice + "; otherwise create the missing object, or change the trigger or constraint"
 	case class == postgres.ClassPLpgSQL, class == postgres.ClassIntegrityConstraint, class == postgres.ClassCheckOption,

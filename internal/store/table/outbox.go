@@ -69,6 +69,10 @@ type Program string
 // Command returns the command line that an operator should run.
 func (p Program) Command(args string) string { return cmp.Or(string(p), "walrelay") + " " + args }
 
+// RoleNameAdvice follows a suggestion of "migrate role". It cannot name the role, because the user of DATABASE_URL
+// may be an administrator, or a name that only a pooler knows.
+const RoleNameAdvice = "with --name if the relay's role is not walrelay"
+
 // NewOutbox parses the database URL and the table name. The result is incomplete: use package setup.
 func NewOutbox(database string, cfg outbox.Config, after checkpoint.AfterPublish, dial postgres.DialFunc) (Outbox, error) {
 	db, err := postgres.ParseDatabase(database, dial)

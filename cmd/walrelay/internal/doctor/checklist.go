@@ -9,6 +9,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/format/identity"
+	"walrelay/internal/store/table"
 )
 
 // todo reports an open item of the checklist in docs/guide/production.md. The relay works without it, so
@@ -27,7 +28,7 @@ func (c *checker) settingsChecklist() {
 
 	if c.cfg.Relay.AfterPublish == checkpoint.Mark && c.cfg.Relay.Retention == 0 {
 		c.todo("retention", "the relay never deletes published rows, so the outbox table keeps growing",
-			do("set OUTBOX_RETENTION to as long as you may need to replay, and apply walrelay migrate role again"))
+			do("set OUTBOX_RETENTION to as long as you may need to replay, and apply walrelay migrate role again, %s", table.RoleNameAdvice))
 	}
 	if !c.cfg.Kafka.TLS.Enabled {
 		c.todo("kafka tls", "connections to Kafka are not encrypted", do("use a TLS listener in KAFKA_BROKERS, and set KAFKA_TLS=true"))

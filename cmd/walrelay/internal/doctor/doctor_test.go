@@ -4,9 +4,11 @@ import (
 	"crypto/tls"
 	"net"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 )
 
@@ -80,5 +82,21 @@ func TestChecklistWantsTLSToARemoteDatabase(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
+	}
+}
+
+// Without --name, the script would create a second role with REPLICATION, and grant nothing to the relay's.
+func TestChecklistSaysToNameTheRole(t *testing.T) {
+	var fix []Step
+	e := &checker{found: func(f Finding) {
+		if f.Check == "retention" {
+			fix = f.Fix
+		}
+	}}
+	e.cfg.Relay.AfterPublish = checkpoint.Mark
+	e.settingsChecklist()
+
+	if len(fix) != 1 || !strings.Contains(fix[0].Text, "migrate role again, with --name") {
+		t.Errorf("the fix is %+v", fix)
 	}
 }
