@@ -78,7 +78,7 @@ func (l checkpointLog) appendTombstone(ctx context.Context) (int64, error) {
 
 	topic := kmsg.NewProduceRequestTopic()
 	topic.Topic = checkpointTopic
-	topic.TopicID = l.topicID
+	topic.TopicID = l.topicID // required only from Kafka 4.1, where every topic has one
 	topic.Partitions = append(topic.Partitions, partition)
 
 	req := kmsg.NewPtrProduceRequest()

@@ -3,6 +3,7 @@ package sink
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"strconv"
 
@@ -10,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/internal/conn/kafkafetch"
 )
 
 // checkpointTopic stores each relay's checkpoint, keyed by transactional id. Only partition 0 is
@@ -26,6 +29,8 @@ const (
 	// first batch even if it is larger.
 	checkpointFetchBytes = 512 << 10
 )
+
+var errUndecodable = errors.New("cannot decode the records")
 
 // checkpointConfig returns the configuration of a new checkpoint topic. Segments are small because
 // the active segment is never compacted. If minimal is set, it returns only the cleanup policy, for
@@ -146,7 +151,7 @@ func (l checkpointLog) scan(ctx context.Context, key string, from, to int64) ([]
 
 		records, next := kgo.ProcessFetchPartition(opts, partition, kgo.DefaultDecompressor(), nil)
 		if records.Err != nil {
-			return nil, records.Err
+			return nil, fmt.Errorf("%w from offset %d: %w", errUndecodable, opts.Offset, records.Err)
 		}
 		if next == opts.Offset {
 			return nil, fmt.Errorf("the fetch returned no records at offset %d of %d", next, l.end)
@@ -224,7 +229,7 @@ func (l checkpointLog) fetch(ctx context.Context, offset int64) (*kmsg.FetchResp
 	req.SessionEpoch = -1
 	req.Topics = append(req.Topics, topic)
 
-	resp, err := l.leader.RetriableRequest(ctx, req)
+	resp, err := l.leader.RetriableRequest(ctx, kafkafetch.Compatible(req))
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 )
 
 // The checkpoint is found despite other relays' records, aborted records, and an open transaction
@@ -58,6 +59,50 @@ func TestLastCheckpointIsFound(t *testing.T) {
 	}
 	if err := open.EndTransaction(t.Context(), kgo.TryAbort); err != nil {
 		t.Error(err)
+	}
+}
+
+// With an inter.broker.protocol.version below 2.8, Kafka 3 offers the fetches that require topic ids, but reports no id.
+func TestCheckpointIsFoundWithoutTopicIDs(t *testing.T) {
+	t.Parallel()
+	versions := kversion.V3_5_0()
+	versions.SetMaxKeyVersion(kmsg.Metadata.Int16(), 9) // the last version without ids
+	s := startEventStream(t, versions)
+	if saved := s.resume(t, "shard"); saved.Position.XID != 1 {
+		t.Errorf("the checkpoint follows event %d, want 1", saved.Position.XID)
+	}
+}
+
+// doctor fails on a problem, and skips the check on an error.
+func TestUnreadableCheckpointIsAProblem(t *testing.T) {
+	t.Parallel()
+	type answer = kmsg.FetchResponseTopicPartition
+	damaged := tombstoneBatch("key", time.Now())
+	damaged[len(damaged)-2]++
+
+	s := startEventStream(t, kversion.Stable())
+	for name, c := range map[string]struct {
+		answer  answer
+		problem bool
+	}{
+		"unsupported request": {answer{ErrorCode: kerr.UnsupportedVersion.Code}, true},
+		"damaged segment":     {answer{ErrorCode: kerr.CorruptMessage.Code}, true},
+		"wrong checksum":      {answer{RecordBatches: damaged}, true},
+		"another leader":      {answer{ErrorCode: kerr.NotLeaderForPartition.Code}, false},
+		"truncated log":       {answer{ErrorCode: kerr.OffsetOutOfRange.Code}, false},
+		"timeout":             {answer{ErrorCode: kerr.RequestTimedOut.Code}, false},
+		"missing ACL":         {answer{ErrorCode: kerr.TopicAuthorizationFailed.Code}, false}, // doctor has a check of its own
+	} {
+		s.k.fake.ControlKey(kmsg.Fetch.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
+			response := request.ResponseKind().(*kmsg.FetchResponse)
+			response.Topics = []kmsg.FetchResponseTopic{{Partitions: []answer{c.answer}}}
+			return response, nil, true
+		})
+
+		problem, hint, err := s.cfg.CheckCheckpoint(t.Context(), s.k.client, "shard")
+		if (problem != "") != c.problem || (hint != "") != c.problem || (err == nil) != c.problem {
+			t.Errorf("%s: got problem %q, hint %q and error %v", name, problem, hint, err)
+		}
 	}
 }
 

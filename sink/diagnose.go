@@ -2,7 +2,10 @@ package sink
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -24,10 +27,13 @@ func (c *Config) Explain(err error) (hint string, wasRefused bool) {
 }
 
 // CheckCheckpoint reads the last committed checkpoint of shard, without writing or fencing its relay.
-// If Resume would refuse it, problem and hint are the reason and the suggested fix.
+// If Resume would refuse it or could never read it, problem and hint are the reason and the suggested fix.
 func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard string) (problem, hint string, err error) {
 	key := c.transactionalID(shard)
 	value, err := peekCheckpoint(ctx, client, key)
+	if isLastingReadError(err) {
+		return fmt.Sprintf("topic %s cannot be read: %v", checkpointTopic, err), "see the log of the broker that leads its partition 0", nil
+	}
 	if err != nil {
 		return "", "", err
 	}
@@ -36,4 +42,15 @@ func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard 
 		return err.Error(), c.damagedCheckpointHint(), nil
 	}
 	return "", "", nil
+}
+
+// isLastingReadError reports whether a search for a checkpoint would fail again, for a reason other than a missing ACL.
+func isLastingReadError(err error) bool {
+	switch {
+	case errors.Is(err, errUndecodable), errors.Is(err, kerr.CorruptMessage): // only a producer can retry the latter
+		return true
+	case errors.Is(err, kerr.OffsetOutOfRange), errors.Is(err, kerr.TopicAuthorizationFailed): // a new search lists the offsets again
+		return false
+	}
+	return isPermanent(err)
 }

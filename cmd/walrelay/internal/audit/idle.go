@@ -9,6 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/internal/conn/kafkafetch"
 )
 
 // idleTimeout is how long the audit waits for more records, or for an open transaction to end.
@@ -79,10 +81,12 @@ func (c *consumer) fetchOnce(ctx context.Context, topic kadm.TopicDetail, number
 	request.IsolationLevel = 1 // read_committed
 	request.Topics = []kmsg.FetchRequestTopic{{Topic: topic.Topic, TopicID: topic.ID, Partitions: []kmsg.FetchRequestTopicPartition{wanted}}}
 
-	response, err := request.RequestWith(ctx, c.client.Broker(int(detail.Leader)))
+	answer, err := c.client.Broker(int(detail.Leader)).Request(ctx, kafkafetch.Compatible(request))
 	if err != nil {
 		return f, 0, err
 	}
+
+	response := answer.(*kmsg.FetchResponse)
 	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 { // as when a quota is exceeded
 		return f, 0, errors.New("the leader's response omits the partition")
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"walrelay/sink"
 )
@@ -20,11 +21,13 @@ func TestIdlePartitionNeedsAnAnswer(t *testing.T) {
 	for name, c := range map[string]struct {
 		answer        *answer // nil for the broker's own
 		compacts      bool
+		noTopicIDs    bool
 		err           string
 		gaps, blocked bool
 	}{
 		"failing fetches":      {answer: &answer{ErrorCode: kerr.NotLeaderForPartition.Code}, compacts: true, err: "NOT_LEADER_FOR_PARTITION"},
 		"the stall has ended":  {compacts: true, err: "has more records"},
+		"no topic ids":         {noTopicIDs: true, err: "has more records"},
 		"truncated":            {answer: &answer{HighWatermark: 1, LastStableOffset: 1}, compacts: true, err: "ends at offset 1"},
 		"empty, not compacted": {answer: &answer{HighWatermark: 2, LastStableOffset: 2}, err: "returns none"},
 		"compacted":            {answer: &answer{HighWatermark: 2, LastStableOffset: 2}, compacts: true, gaps: true},
@@ -32,7 +35,12 @@ func TestIdlePartitionNeedsAnAnswer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			broker, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "events"))
+			versions := kversion.Stable()
+			if c.noTopicIDs {
+				versions.SetMaxKeyVersion(kmsg.Metadata.Int16(), 9) // the last version without ids
+			}
+
+			broker, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "events"), kfake.MaxVersions(versions))
 			if err != nil {
 				t.Fatal(err)
 			}
