@@ -33,7 +33,7 @@ const (
 
 // newClient creates a kgo client without a record timeout or retry limit: a record with an unknown
 // outcome must be retried. The watchdog reports long waits.
-func (p *Producer) newClient() (*kgo.Client, error) {
+func (p *Producer) newClient(overrides ...kgo.Opt) (*kgo.Client, error) {
 	compression, err := p.cfg.compression()
 	if err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ func (p *Producer) newClient() (*kgo.Client, error) {
 		kgo.UnknownTopicRetries(unknownTopicRetries),
 	}
 
-	client, err := kgo.NewClient(slices.Concat(opts, p.cfg.eventHubsOptions(), p.mode.clientOptions(), p.opts, p.guardOptions())...)
+	client, err := kgo.NewClient(slices.Concat(opts, p.cfg.eventHubsOptions(), p.mode.clientOptions(), p.opts, overrides, p.guardOptions())...)
 	if err != nil {
 		return nil, fmt.Errorf("create the kafka client: %w", err)
 	}

@@ -75,5 +75,5 @@
 // With exactly-once, a new client could fence the leader. These reasons therefore only fail the
 // session, and [Producer.Resume] creates the client while the relay holds the advisory lock. Until then,
 // a client that produces nothing may replace a closed one; see discardClient. Only the new epoch after
-// a resent commit is taken within a session; see epoch.go.
+// a resent commit is taken within a session; see epoch.go and bootstrap.go.
 package sink

@@ -94,12 +94,15 @@ func (txs *transactions) leaveEpoch(ctx context.Context, used producerEpoch) err
 		return nil // with version 2, the commit itself ends the epoch
 	}
 
+	txs.known = clusterOf(limited, client)
+	seed := txs.p.chooseSeed(limited, txs.known)
 	client.Close()
 	if ctx.Err() != nil {
 		return ctx.Err() // run may still be closing the client, whose metrics a new one would register twice
 	}
 
-	epoch, err := txs.fence(limited)
+	defer txs.p.restoreSeeds(seed)
+	epoch, err := txs.fence(limited, seed)
 	if err != nil {
 		return err
 	}
@@ -115,6 +118,7 @@ func (txs *transactions) leaveEpoch(ctx context.Context, used producerEpoch) err
 		return fmt.Errorf("the epoch went from %d to %d, so another relay may have taken over", used.number, epoch.number)
 	}
 
+	txs.known = nil
 	txs.p.log.Info("kafka producer epoch renewed after a resent commit", "transactional_id", txs.id())
 	return nil
 }

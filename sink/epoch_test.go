@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -31,13 +32,16 @@ type eventStream struct {
 
 // startEventStream puts the events on broker 1, and the checkpoints on broker 0.
 func startEventStream(t *testing.T, versions *kversion.Versions) *eventStream {
-	k := startFake(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "events"), kfake.MaxVersions(versions))
+	return startEventStreamOn(t, startFake(t, kfake.NumBrokers(2), kfake.SeedTopics(1, "events"), kfake.MaxVersions(versions)), nil)
+}
+
+func startEventStreamOn(t *testing.T, k *kafka, change func(*Config), opts ...kgo.Opt) *eventStream {
 	k.create(t, checkpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
 	if err := errors.Join(k.fake.MoveTopicPartition(checkpointTopic, 0, 0), k.fake.MoveTopicPartition("events", 0, 1)); err != nil {
 		t.Fatal(err)
 	}
 
-	s := &eventStream{running: startExactlyOnce(t, k, nil), k: k, to: &saver{acks: newAcks()}}
+	s := &eventStream{running: startExactlyOnce(t, k, change, opts...), k: k, to: &saver{acks: newAcks()}}
 	s.resume(t, "shard")
 	if err := s.publish(); err != nil {
 		t.Fatal(err)
@@ -169,7 +173,8 @@ func TestCommitOnBrokenConnection(t *testing.T) {
 	if got := fmt.Sprint(k.committed(t, topic)); got != "[1 2 3]" {
 		t.Errorf("the topic has %s", got)
 	}
-	if n := r.log.count(epochRenewed); k.fake == nil && strings.Contains(os.Getenv("HARNESS_KAFKA"), "Kafka 3") && n != 3 {
+	olderProtocol := k.fake == nil && regexp.MustCompile(`Kafka [23]\.`).MatchString(os.Getenv("HARNESS_KAFKA"))
+	if n := r.log.count(epochRenewed); olderProtocol && n != 3 {
 		t.Errorf("the epoch was renewed %d times, want 3", n)
 	}
 }

@@ -23,8 +23,9 @@ var refusedOptions = []struct{ name, why string }{
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// callerOptions holds the settings that the producer wraps with its ordering guards and its flusher.
+// callerOptions holds the effective settings that the producer reuses, or wraps with its ordering guards and its flusher.
 type callerOptions struct {
+	seeds       []string
 	dial        dialFunc
 	logger      kgo.Logger // may be nil
 	partitioner kgo.Partitioner
@@ -57,13 +58,15 @@ func readOptions(cfg *Config, opts []kgo.Opt) (callerOptions, error) {
 	}
 
 	logger, _ := custom.OptValue(kgo.WithLogger).(kgo.Logger)
+	seeds := custom.OptValue(kgo.SeedBrokers).([]string)
 	return callerOptions{
+		seeds:       seeds,
 		dial:        custom.OptValue(kgo.Dialer).(dialFunc),
 		logger:      logger,
 		partitioner: custom.OptValue(kgo.RecordPartitioner).(kgo.Partitioner),
 		linger:      custom.OptValue(kgo.ProducerLinger).(time.Duration),
 		connect: []kgo.Opt{
-			kgo.SeedBrokers(custom.OptValue(kgo.SeedBrokers).([]string)...),
+			kgo.SeedBrokers(seeds...),
 			kgo.Dialer(custom.OptValue(kgo.Dialer).(dialFunc)),
 			kgo.SASL(custom.OptValue(kgo.SASL).([]sasl.Mechanism)...),
 			kgo.MaxVersions(custom.OptValue(kgo.MaxVersions).(*kversion.Versions)),

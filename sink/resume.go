@@ -60,9 +60,11 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 	}
 
 	ts.startSession(p.cfg.transactionalID(shard))
+	seed := p.chooseSeed(limited, ts.known)
 	p.client.Load().Close()
 
-	if _, err := ts.fence(limited); err != nil {
+	defer p.restoreSeeds(seed)
+	if _, err := ts.fence(limited, seed); err != nil {
 		return checkpoint.Saved{}, err
 	}
 	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
@@ -80,15 +82,21 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 		return checkpoint.Saved{}, fmt.Errorf("%w; %s", err, p.cfg.damagedCheckpointHint())
 	}
 
+	ts.known = nil
 	ts.ready()
 	return saved, nil
 }
 
 // fence replaces the closed client with one that has a new epoch. Kafka grants that once it has written
-// the markers of the previous epoch.
-func (txs *transactions) fence(ctx context.Context) (producerEpoch, error) {
+// the markers of the previous epoch. seed is the result of chooseSeed.
+func (txs *transactions) fence(ctx context.Context, seed string) (producerEpoch, error) {
+	var overrides []kgo.Opt
+	if seed != "" {
+		overrides = append(overrides, kgo.SeedBrokers(seed))
+	}
+
 	txs.hints = new(hints)
-	client, err := txs.p.newClient()
+	client, err := txs.p.newClient(overrides...)
 	if err != nil {
 		return producerEpoch{}, err
 	}

@@ -47,6 +47,7 @@ type transactions struct {
 	pacing      pacing
 	route       commitRoute
 	hints       *hints        // of the current client
+	known       *knownCluster // from the start of a renewal until it or Resume succeeds
 	inFlight    atomic.Int64  // records whose promise has not been called
 	clientBytes atomic.Int64  // memory of their entries
 	drained     chan struct{} // signaled when inFlight reaches 0

@@ -39,13 +39,13 @@ func (s *saver) result(token uint64) error {
 }
 
 // startExactlyOnce starts a transactional producer.
-func startExactlyOnce(t testing.TB, k *kafka, change func(*Config)) *running {
+func startExactlyOnce(t testing.TB, k *kafka, change func(*Config), opts ...kgo.Opt) *running {
 	return start(t, k, func(c *Config) {
 		c.Transactional = true
 		if change != nil {
 			change(c)
 		}
-	})
+	}, opts...)
 }
 
 func (r *running) resume(t testing.TB, shard string) checkpoint.Saved {
