@@ -84,8 +84,6 @@ func TimestampTarget(table outbox.Table, cols outbox.Columns, after AfterPublish
 		Open: func(row string) string { return row + "." + mark + " is null" }, Mark: mark + " = now()"}
 }
 
-const settleName = "walrelay settle"
-
 // settings are applied to the connection before the first statement.
 //
 // A commit must be on the primary's disk before the LSN is confirmed, but must not wait for
@@ -252,7 +250,7 @@ func (s *Settler) Prepare(ctx context.Context) error {
 	}
 
 	if s.After != Keep {
-		prepared, err := statement.Prepare(ctx, s.conn, settleName, s.settleSQL(s.inputSQL(), "wanted", "", "$3"))
+		prepared, err := statement.Prepare(ctx, s.conn, s.settleSQL(s.inputSQL(), "wanted", "", "$3"))
 		if err != nil {
 			return fmt.Errorf("prepare the statement: %w", err)
 		}
@@ -263,7 +261,7 @@ func (s *Settler) Prepare(ctx context.Context) error {
 	return nil
 }
 
-// Close deallocates the prepared statement, so that another Settler can use the connection.
+// Close deallocates the prepared statement. Settlers of the same Subject and connection share it.
 func (s *Settler) Close(ctx context.Context) error {
 	s.prepared = false
 	return s.statement.Close(ctx)

@@ -80,7 +80,11 @@ func TestSettlePrefersRowIDIndex(t *testing.T) {
 func (x *table) plan() string {
 	x.t.Helper()
 	id, _ := x.settler.Keys.types()
-	rows, err := x.settler.conn.Query(x.t.Context(), fmt.Sprintf(`explain execute "%s" (array[]::%s[], array[]::uuid[], true)`, settleName, id),
+	var name string
+	const latest = "select name from pg_prepared_statements where statement like $1 order by prepare_time desc limit 1"
+	must(x.t, x.settler.conn.QueryRow(x.t.Context(), latest, "%/* walrelay:settle */%").Scan(&name))
+
+	rows, err := x.settler.conn.Query(x.t.Context(), fmt.Sprintf(`explain execute "%s" (array[]::%s[], array[]::uuid[], true)`, name, id),
 		pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
 		x.t.Fatal(err)

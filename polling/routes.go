@@ -25,7 +25,7 @@ func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn
 		return err
 	}
 
-	changed := s.selectDeadLetters(routesName, info, routing, store.ChangedSQL())
+	changed := s.selectDeadLetters(info, routing, store.ChangedSQL())
 	changed.Tag = "letter-routes"
 	changed.MinRows = minRoutedRows
 

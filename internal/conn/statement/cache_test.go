@@ -19,7 +19,7 @@ func TestSharedConnectionKeepsFewStatements(t *testing.T) {
 
 	run := func(sql string) string {
 		t.Helper()
-		s, err := Prepare(ctx, conn, "poll", sql)
+		s, err := Prepare(ctx, conn, sql)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -65,14 +65,21 @@ type Prepared struct {
 	cache     *cache // chooses the name instead, if conn is shared
 }
 
-// Prepare has PostgreSQL check a statement and keep it. A shared connection ignores name, and keeps
-// only as many statements as its cache holds.
-func Prepare(ctx context.Context, conn *pgx.Conn, name, sql string) (s Prepared, err error) {
+// Prepare has PostgreSQL check a statement and keep it. A shared connection keeps only as many statements
+// as its cache holds.
+//
+// A statement is identified by its text, because the stages of a session, such as the handover and the
+// stream, prepare different versions of it on one connection.
+func Prepare(ctx context.Context, conn *pgx.Conn, sql string) (Prepared, error) {
 	if state := shared(conn); state != nil {
 		return Prepared{conn: conn, sql: sql, cache: &state.cache}, state.cache.renew(ctx, conn.PgConn(), sql)
 	}
-	_, err = conn.Prepare(ctx, name, sql)
-	return Prepared{conn: conn, name: name}, err
+
+	description, err := conn.Prepare(ctx, sql, sql) // pgx derives the name from a digest of the text
+	if err != nil {
+		return Prepared{}, err
+	}
+	return Prepared{conn: conn, name: description.Name, sql: sql}, nil
 }
 
 // Exec runs the statement. formats has the format codes of args, or is nil for text.
@@ -87,10 +94,11 @@ func (p Prepared) Exec(ctx context.Context, args [][]byte, formats []int16) *pgc
 	return p.conn.PgConn().ExecPrepared(ctx, name, args, formats, nil)
 }
 
-// Close frees the statement's name. It does nothing on a shared connection, or for the zero Prepared.
+// Close deallocates the statement, also for any other Prepared with the same text and connection. It does
+// nothing on a shared connection, or for the zero Prepared.
 func (p Prepared) Close(ctx context.Context) error {
 	if p.name == "" {
 		return nil
 	}
-	return p.conn.Deallocate(ctx, p.name)
+	return p.conn.Deallocate(ctx, p.sql)
 }

@@ -21,7 +21,6 @@ import (
 
 // Query describes which rows a BatchReader reads, and in which order. The table's alias is l.
 type Query struct {
-	Name  string // of the prepared statement
 	Tag   string // names the query in its comment; "poll" if empty
 	Table outbox.Table
 	Keys  checkpoint.Identity
@@ -46,10 +45,10 @@ type Query struct {
 }
 
 // PendingRows returns the query for the pending rows of an outbox, and their handler.
-func PendingRows(name string, o *table.Outbox, info table.Info) (Query, *OutboxRows) {
+func PendingRows(o *table.Outbox, info table.Info) (Query, *OutboxRows) {
 	rows := new(OutboxRows)
 	q := Query{
-		Name: name, Table: o.Table, Keys: info.Model.Keys, Order: info.Model.Order, Where: o.PendingSQL(info),
+		Table: o.Table, Keys: info.Model.Keys, Order: info.Model.Order, Where: o.PendingSQL(info),
 		FingerprintSQL: o.FingerprintSQL(), Fingerprint: info.Definition.Fingerprint,
 		Columns: info.Columns, DecoderOptions: info.Model.DecoderOptions, Zone: info.Definition.Zone,
 	}
@@ -95,7 +94,7 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
-	prepared, err := statement.Prepare(ctx, conn.Conn, q.Name, querySQL(q))
+	prepared, err := statement.Prepare(ctx, conn.Conn, querySQL(q))
 	if postgres.IsPermissionDenied(err) {
 		return nil, t.Outbox.PrivilegeError("SELECT", err)
 	}
@@ -122,7 +121,7 @@ func (r *BatchReader) statementFor(ctx context.Context, filter []byte) (*stateme
 	}
 
 	if r.narrowed == nil {
-		prepared, err := statement.Prepare(ctx, r.Conn.Conn, r.query.Name+" narrowed", querySQL(r.query.forFilter(filter)))
+		prepared, err := statement.Prepare(ctx, r.Conn.Conn, querySQL(r.query.forFilter(filter)))
 		if err != nil {
 			return nil, fmt.Errorf("prepare the poll: %w", err)
 		}
