@@ -15,6 +15,7 @@ import (
 
 	"walrelay/internal/app/config"
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
@@ -31,6 +32,7 @@ func call(t *testing.T, env map[string]string, args ...string) (code int, stdout
 	}
 	var out, errs bytes.Buffer
 	code = execute(t.Context(), args, &out, &errs)
+	logcheck.NoSQLErrors(t, out.String()+errs.String())
 	return code, out.String(), errs.String()
 }
 

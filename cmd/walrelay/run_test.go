@@ -21,6 +21,7 @@ import (
 
 	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 )
 
 // waitTimeout bounds waits that normally take milliseconds.
@@ -48,6 +49,7 @@ func TestMigrateRunAndStop(t *testing.T) {
 	}
 
 	logs := newLogPipe()
+	defer func() { logcheck.NoSQLErrors(t, logs.String()) }()
 	done := make(chan int, 1)
 	go func() { done <- execute(t.Context(), []string{"run"}, io.Discard, logs) }()
 	base := "http://" + logs.await(t, regexp.MustCompile(`"http":"([^"]+)"`))

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -98,6 +99,8 @@ func runScript(t *testing.T, folder, script string, environ ...string) (string, 
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	logcheck.NoSQLErrors(t, string(text))
 	return string(text), failed
 }
 

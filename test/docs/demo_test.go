@@ -16,6 +16,7 @@ import (
 
 	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -54,6 +55,7 @@ func startDemo(t *testing.T, args ...string) *runningDemo {
 	go func() { _ = d.cmd.Wait(); close(d.exited) }() // stop checks the exit code
 	t.Cleanup(func() {
 		<-d.exited
+		logcheck.NoSQLErrors(t, d.output.String())
 		if t.Failed() {
 			t.Logf("the demo's output:\n%s", &d.output)
 		}

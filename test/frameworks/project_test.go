@@ -18,6 +18,7 @@ import (
 	"walrelay/internal/app/localdev"
 	"walrelay/internal/app/localdev/child"
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -175,7 +176,10 @@ func (p *project) start(t *testing.T, role, script string) *process {
 		if err := started.Kill(); err != nil {
 			t.Error(err)
 		}
-		if output := log.String(); t.Failed() {
+
+		output := log.String()
+		logcheck.NoSQLErrors(t, output)
+		if t.Failed() {
 			t.Logf("the output of %s:\n%.30000s", script, output)
 		}
 	})

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -62,6 +63,7 @@ func TestCtrlCStopsMakeDemoCleanly(t *testing.T) {
 	}
 
 	_ = cmd.Wait() // make is expected to die of SIGINT
+	logcheck.NoSQLErrors(t, output.String())
 	if text := output.String(); !strings.Contains(text, "0 lost, 0 duplicates") || strings.Contains(text, "Error") {
 		t.Errorf("make demo says:\n%s", text)
 	}

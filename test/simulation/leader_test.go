@@ -11,6 +11,7 @@ import (
 
 	"walrelay/internal/store/leader"
 	"walrelay/relay"
+	"walrelay/test/harness/logcheck"
 )
 
 const yieldMessage = "yielding to a standby"
@@ -178,7 +179,6 @@ func TestLeaseIsRenewedWhileRowsAreResentSingly(t *testing.T) { // seed 10585706
 		{At: 14 * s, Do: Write{Seed: 1, Rows: 2100, Keys: 1, Only: 1}},
 		{At: 14 * s, Do: Refuse{Err: kerr.InvalidRecord, Seed: 1, Row: 300, For: 30 * s}},
 	}})
-	if strings.Contains(r.Log, "reason=lease") {
-		t.Errorf("the lease has expired\n%s", r.Log)
-	}
+	logcheck.Absent(t, r.Log, "the process was stopped for longer than its lease")
+	logcheck.Absent(t, r.Log, "no message from PostgreSQL for longer than wal_sender_timeout")
 }

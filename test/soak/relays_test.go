@@ -5,8 +5,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"strings"
+
+	"walrelay/test/harness/logcheck"
 )
 
 // replica is a relay process that runs all pipelines.
@@ -17,7 +20,13 @@ type replica struct {
 
 func (s *soak) startRelay(name string) *replica {
 	addr := s.freeAddrs(1)[0]
-	return &replica{s.spawn(&process{name: name, args: []string{s.binary, "run"}, env: append([]string{"HTTP_ADDR=" + addr}, s.env...)}), addr}
+	p := s.spawn(&process{name: name, args: []string{s.binary, "run"}, env: append([]string{"HTTP_ADDR=" + addr}, s.env...)})
+	s.t.Cleanup(func() {
+		log, err := os.ReadFile(p.log.Name())
+		s.must(err)
+		logcheck.NoSQLErrors(s.t, string(log))
+	})
+	return &replica{p, addr}
 }
 
 // walrelay runs a command with the relays' settings and returns its standard output.

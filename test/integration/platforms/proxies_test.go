@@ -5,9 +5,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )
@@ -44,6 +46,7 @@ func TestProxyRewritesPIDs(t *testing.T) {
 // If a proxy rejects replication connections, auto mode polls and wal mode retries.
 func TestProxyRejectsReplication(t *testing.T) {
 	t.Parallel()
+	logcheck.AllowSQLError(t, pgerrcode.ProtocolViolation) // the proxy's refusal
 	for _, mode := range []string{"auto", "wal"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -212,9 +213,7 @@ func TestSlotSkipsOnlyTheUndecodableTransaction(t *testing.T) {
 	r := f.Relay(t)
 	r.Await(t, "permanently loses the unpublished events") // rows are deleted, so the operator decides
 	r.Stop(t)
-	if strings.Contains(r.Log(), `msg="slot advanced"`) {
-		t.Fatal("the relay advanced the slot by itself")
-	}
+	logcheck.Absent(t, r.Log(), "slot advanced")
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
 
 	advice := strings.Fields(regexp.MustCompile(`slot advance --to \S+`).FindString(r.Log()))

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -39,9 +40,7 @@ func TestDumpRestoredInPlace(t *testing.T) {
 
 	fixture.Commit(t, f.Writer(t), fixture.Order("new"))
 	f.Settled(t)
-	if strings.Contains(r.Log(), "the application deletes rows before they are published)") {
-		t.Errorf("the relay blames the application:\n%s", r.Log())
-	}
+	logcheck.Absent(t, r.Log(), "(not polling, because ")
 }
 
 // The relay must not skip the WAL by itself if it has the only copy of events, so doctor must show the way out.

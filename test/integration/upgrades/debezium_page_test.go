@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -89,6 +90,7 @@ func (p *page) enter(t *testing.T, block string) (string, error) {
 	cmd.Dir = p.folder
 	cmd.Env = p.environ
 	out, err := cmd.CombinedOutput()
+	logcheck.NoSQLErrors(t, string(out))
 	return string(out), err
 }
 

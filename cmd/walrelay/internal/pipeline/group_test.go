@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"walrelay/internal/app/config"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -20,6 +21,7 @@ func TestPanicRestartsOnlyItsPipeline(t *testing.T) {
 	b := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
 	var panicked atomic.Bool
 	var output fixture.Log
+	t.Cleanup(func() { logcheck.NoSQLErrors(t, output.String()) })
 	log := slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{ReplaceAttr: func(_ []string, attr slog.Attr) slog.Attr {
 		if strings.HasPrefix(attr.Value.String(), "creating slot") && !panicked.Swap(true) {
 			panic("injected")
@@ -61,6 +63,7 @@ func TestLoggedCommandsNameThePipeline(t *testing.T) {
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
 	f.Setenv("OUTBOX_TABLE", "missing")
 	var output fixture.Log
+	t.Cleanup(func() { logcheck.NoSQLErrors(t, output.String()) })
 	g, err := NewGroup([]config.Pipeline{{Name: "a;b", Config: f.Config(t)}}, "", slog.New(slog.NewTextHandler(&output, nil)), noLimit{})
 	if err != nil {
 		t.Fatal(err)

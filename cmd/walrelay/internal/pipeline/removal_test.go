@@ -3,11 +3,11 @@ package pipeline
 import (
 	"context"
 	"log/slog"
-	"strings"
 	"sync"
 	"testing"
 
 	"walrelay/internal/app/config"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -16,6 +16,7 @@ func TestStreamOfARemovedTableRaisesNoAlarm(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "auto"))
 	var output fixture.Log
+	t.Cleanup(func() { logcheck.NoSQLErrors(t, output.String()) })
 	var oid uint32
 	conn := f.DB.Connect(t)
 	if err := conn.QueryRow(t.Context(), "SELECT 'outbox'::regclass::oid").Scan(&oid); err != nil {
@@ -43,8 +44,6 @@ func TestStreamOfARemovedTableRaisesNoAlarm(t *testing.T) {
 	fixture.Await(t, "the relay's exit", func() bool { return p.current.Load() != first })
 
 	for _, alarm := range []string{"WAL gap", "pipeline failed", "polling instead"} {
-		if strings.Contains(output.String(), alarm) {
-			t.Errorf("the log contains %q:\n%s", alarm, output.String())
-		}
+		logcheck.Absent(t, output.String(), alarm)
 	}
 }
