@@ -7,6 +7,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"walrelay/cmd/walrelay/internal/inspect"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/test/harness"
 )
@@ -276,5 +277,16 @@ func TestInspectCountsPendingRowsAmongManyLeases(t *testing.T) {
 				t.Errorf("missing %q:\n%.2000s%s", want, stdout, stderr)
 			}
 		})
+	}
+}
+
+// With a shared table, the events of both services would go to the topics of the leader's service.
+func TestInspectDoesNotAdviseSharingATable(t *testing.T) {
+	var out strings.Builder
+	printer.Candidates(&out, []inspect.Candidate{{Name: "billing.outbox"}, {Name: "orders.outbox"}})
+
+	const want = "have the same columns. Run one relay per table, or list them as pipelines in RELAY_PIPELINES."
+	if got := strings.Join(strings.Fields(out.String()), " "); !strings.Contains(got, want) {
+		t.Errorf("got %s", got)
 	}
 }

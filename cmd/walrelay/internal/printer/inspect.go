@@ -48,8 +48,7 @@ func Candidates(w io.Writer, all []inspect.Candidate) {
 			names = append(names, c.Name)
 		}
 		paragraph(w, "",
-			fmt.Sprintf("%s have the same columns. Run one relay per table, list them as pipelines in RELAY_PIPELINES, or have the services share one table.",
-				strings.Join(names, ", ")))
+			fmt.Sprintf("%s have the same columns. Run one relay per table, or list them as pipelines in RELAY_PIPELINES.", strings.Join(names, ", ")))
 	}
 
 	if names := inspect.Likeliest(all); len(names) > 1 {

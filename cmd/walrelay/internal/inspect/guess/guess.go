@@ -96,6 +96,7 @@ func Of(t Table) Guess {
 	}
 
 	g.mapOtherPayload()
+	g.rejectWritersTime()
 	g.mapIndexedTime()
 	g.rejectUniqueKey()
 	g.mapStream()
@@ -116,6 +117,7 @@ func Of(t Table) Guess {
 
 	g.mapEventID()
 	g.applyDebeziumDefaults()
+	g.rejectNullAggregateID()
 	g.mapKeyField()
 	g.settings()
 	g.followGiven()

@@ -253,3 +253,52 @@ func TestAllowedValues(t *testing.T) {
 		}
 	}
 }
+
+// If the writer's own timestamp were taken for published_at, every event would be skipped.
+func TestTimeThatTheWriterMaySet(t *testing.T) {
+	const setting = "OUTBOX_COLUMN_PUBLISHED_AT="
+	for _, c := range []struct {
+		columns []string
+		want    string
+	}{
+		{[]string{"ProducedAtUtc timestamp | seen=a,b"}, "# " + setting + "ProducedAtUtc | -"},
+		{[]string{"event_emitted_at timestamp | seen=a"}, "# " + setting + "event_emitted_at | -"},
+		{[]string{"produced_at timestamp | seen=a", "processed_at timestamp | seen=NULL"}, "# " + setting + "produced_at | processed_at | -"},
+		{[]string{"produced_at timestamp | seen=a", "enviado_em timestamp | only=(enviado_em~IS~NULL)"}, setting + "enviado_em"},
+		{[]string{"produced_at timestamp | seen=a", "sent boolean | notnull"}, setting + "-"},
+		{[]string{"produced_at timestamp"}, setting + "produced_at"},
+		{[]string{"produced_at timestamp | seen=a,NULL"}, setting + "produced_at"},
+		{[]string{"emitted_at timestamp | seen=a only=(emitted_at~IS~NULL)"}, setting + "emitted_at"},
+		{[]string{"sent_at timestamp | seen=a"}, setting + "sent_at"},
+	} {
+		got := formatSettings(Of(describe(t, "outbox", append(c.columns, "id bigint | pk serial", "payload jsonb")...)))
+		if !strings.Contains(got, "\n"+c.want+"\n") {
+			t.Errorf("%q: got\n%s\nwhich lacks %s", c.columns, got, c.want)
+		}
+	}
+}
+
+// A NULL aggregate id makes a row undecodable.
+func TestAggregateIDWithoutValues(t *testing.T) {
+	for _, c := range []struct {
+		columns []string
+		want    string // "" is the default, aggregate_id
+	}{
+		{[]string{"source_id bigint | seen=NULL", "message_key text | seen=a"}, "-"},
+		{[]string{"source_id bigint | seen=NULL,1", "message_key text | seen=a,b"}, "source_id"},
+		{[]string{"source_id bigint", "message_key text"}, "source_id"},
+		{[]string{"source_id bigint | seen=NULL"}, "source_id"},
+		{[]string{"source_id bigint | seen=NULL", "message_key text | unique seen=a"}, "source_id"},
+		{[]string{"aggregate_id text | seen=NULL", "message_key text | seen=a"}, ""},
+	} {
+		got := ""
+		for _, s := range Of(describe(t, "outbox", append(c.columns, "id bigint | pk serial", "payload jsonb")...)).Settings {
+			if s.Name == "OUTBOX_COLUMN_AGGREGATE_ID" {
+				got = s.Value
+			}
+		}
+		if got != c.want {
+			t.Errorf("%q: the aggregate id is %q, want %q", c.columns, got, c.want)
+		}
+	}
+}

@@ -18,6 +18,20 @@ func (g *guesser) rejectUniqueKey() {
 	g.unassign(PartitionKey, "could also be the key")
 }
 
+// rejectNullAggregateID unmaps a guessed aggregate id that no sampled row has, if another column provides the key.
+// Such rows could not be decoded. A column with the default name is no guess.
+func (g *guesser) rejectNullAggregateID() {
+	c := g.columnFor(AggregateID)
+	if _, fixed := g.library.roles[AggregateID]; fixed || c.Name == AggregateID.Default() {
+		return
+	}
+	if !g.has(PartitionKey) || len(c.Seen) == 0 || len(c.samples()) > 0 {
+		return
+	}
+
+	g.unassign(AggregateID, "is NULL in every sampled row")
+}
+
 // mapStream uses an event store's stream as the aggregate id, if a unique index pairs it with a
 // version number.
 func (g *guesser) mapStream() {

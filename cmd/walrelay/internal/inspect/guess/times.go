@@ -21,6 +21,25 @@ func (g *guesser) unknownTimes() (names []string) {
 	return names
 }
 
+// rejectWritersTime leaves published_at to the user if its name can also mean when the event occurred, and nothing
+// shows that the column is ever NULL. If the writer sets it, the relay would skip every event.
+func (g *guesser) rejectWritersTime() {
+	if _, fixed := g.library.roles[PublishedAt]; fixed {
+		return
+	}
+
+	c := g.columnFor(PublishedAt)
+	name := normalise(c.Name)
+	ambiguous := strings.Contains(name, "produced") || strings.Contains(name, "emitted")
+	if !ambiguous || len(c.Seen) == 0 || g.canBeNull(PublishedAt) || g.table.hasNullIndex(c.Name) {
+		return
+	}
+
+	g.unassign(PublishedAt, "is set in every sampled row")
+	g.warnUnless(PublishedAt.variable(), anyValue, "%s is set in every sampled row, so the application may set it on insert. "+
+		"Set OUTBOX_COLUMN_PUBLISHED_AT=%[1]s only if it is NULL until a row is published.", c.Name)
+}
+
 // mapIndexedTime infers published_at from a partial index on "column IS NULL", which is how a
 // polling worker finds pending rows.
 func (g *guesser) mapIndexedTime() {
