@@ -1,6 +1,7 @@
 package operations
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -80,6 +81,33 @@ func TestSampleOfUnreadableRows(t *testing.T) {
 	} {
 		f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', '"+c.event+"', "+c.payload+")")
 		expectFinding(t, f, "ok", "topics", f.Service+".order."+c.event)
+	}
+}
+
+// Only rows that the relay has yet to publish matter. With keep, the newest row stands for them.
+func TestRowsThatHaveATopicButCannotBePublished(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, headers, published_at) VALUES "
+	const null, headers = `column "aggregate_id" is NULL`, "not a JSON object"
+	f.DB.Exec(t, "ALTER TABLE outbox ALTER aggregate_id DROP NOT NULL, DROP CONSTRAINT outbox_headers_check")
+	f.DB.Exec(t, insert+"('Order', NULL, 'Created', NULL, now()), ('Order', '1', 'Created', NULL, NULL)")
+	if findings := f.Doctor(t); warns(findings, null) {
+		t.Errorf("for a published row: %+v", findings)
+	}
+
+	f.DB.Exec(t, insert+"('Order', '1', 'Created', '[1]', NULL), ('Order', NULL, 'Created', NULL, NULL)")
+	findings := f.Doctor(t)
+	fixture.Contains(t, fmt.Sprint(warning(t, findings, null).Fix), "OUTBOX_COLUMN_AGGREGATE_ID")
+	warning(t, findings, headers)
+
+	findings = fixture.Doctor(t, append(f.Environ(), "RELAY_AFTER_PUBLISH=keep", "RELAY_MODE=wal"))
+	if !warns(findings, null) || warns(findings, headers) {
+		t.Errorf("with keep: %+v", findings)
+	}
+
+	if findings := fixture.Doctor(t, append(f.Environ(), "OUTBOX_COLUMN_AGGREGATE_ID=-")); warns(findings, null) {
+		t.Errorf("after the fix: %+v", findings)
 	}
 }
 

@@ -40,6 +40,10 @@ type Row struct {
 	Values [][]byte       // in text format, parallel to Server.Columns
 	Event  *outbox.Event  // the columns that could be decoded
 	Record *router.Record // nil if the row is too large, undecodable or unroutable
+	Err    error          // why it is undecodable or unroutable; nil if it is too large to tell
+
+	Pending bool
+	Newest  bool
 
 	zeroTime bool
 }
@@ -92,7 +96,7 @@ func (s Sample) sizedListSQL() string {
 }
 
 // halfSQL returns the statement that reads the result of a query for sizedListSQL. After the table's columns, it selects
-// the row id, whether all columns were read, and whether the row has a zero time.
+// the row id, whether all columns were read, whether the row has a zero time, and whether it is pending.
 func (s Sample) halfSQL(query string, maxRowBytes int) string {
 	c := s.Outbox.Columns
 	columns := s.Server.Columns
@@ -107,9 +111,10 @@ func (s Sample) halfSQL(query string, maxRowBytes int) string {
 		}
 	}
 
-	return fmt.Sprintf(`/* walrelay:sample */ SELECT %[1]s, l.%[2]s::text, l.walrelay_read, %[3]s FROM (
+	return fmt.Sprintf(`/* walrelay:sample */ SELECT %[1]s, l.%[2]s::text, l.walrelay_read, %[3]s, %[7]s FROM (
   SELECT *, walrelay_size <= %[4]d AND sum(walrelay_size) FILTER (WHERE walrelay_size <= %[4]d) OVER (ROWS UNBOUNDED PRECEDING) <= %[5]d AS walrelay_read
-  FROM (%[6]s) l) l`, strings.Join(list, ", "), postgres.Ident(c.ID), s.Server.Model.ZeroTimeSQL(), maxRowBytes, halfBytes, query)
+  FROM (%[6]s) l) l`, strings.Join(list, ", "), postgres.Ident(c.ID), s.Server.Model.ZeroTimeSQL(), maxRowBytes, halfBytes, query,
+		s.Outbox.PendingSQL(s.Server))
 }
 
 // sampleReader decodes and routes the rows as the relay does.
@@ -147,6 +152,7 @@ func (r *sampleReader) add(values [][]byte) {
 	id := string(values[width])
 	complete := string(values[width+1]) == "t"
 	zeroTime := string(values[width+2]) == "t"
+	pending := string(values[width+3]) == "t"
 
 	if r.seen[id] {
 		return
@@ -160,9 +166,16 @@ func (r *sampleReader) add(values [][]byte) {
 	}
 
 	ev, err := r.rows.Row(needed, false) // after an error, ev has the other columns
-	row := Row{Values: values[:width], Event: ev, zeroTime: zeroTime}
-	if err == nil && complete && r.Router.Route(ev, &r.record) == nil {
-		row.Record = &r.record
+	row := Row{Values: values[:width], Event: ev, Pending: pending, Newest: len(r.seen) == 1, zeroTime: zeroTime}
+	switch {
+	case !complete:
+	case err != nil:
+		row.Err = err
+	default:
+		row.Err = r.Router.Route(ev, &r.record)
+		if row.Err == nil {
+			row.Record = &r.record
+		}
 	}
 	r.visit(&row)
 }

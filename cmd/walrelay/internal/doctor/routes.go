@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -45,7 +44,7 @@ func (d *database) route(ctx context.Context) routes {
 
 	payload, _ := decoder.Locate(d.server.Columns, d.outbox.Columns.Payload)
 	found := routes{binary: payload >= 0 && d.server.Columns[payload].TypeOID == pgtype.ByteaOID}
-	var refusals []string
+	refusals := refusals{database: d}
 	var rec router.Record
 	sample := advice.Sample{Outbox: &d.outbox, Server: d.server, Router: d.router, Format: identity.Format(cfg.Format), TopicColumns: r.Columns()}
 	warnings, err := sample.Check(ctx, d.conn, func(row *advice.Row) {
@@ -54,12 +53,11 @@ func (d *database) route(ctx context.Context) routes {
 		}
 
 		if err := r.Route(d.withoutContent(row.Event, sample.TopicColumns), &rec); err != nil {
-			unroutable, ok := errors.AsType[*router.Unroutable](err)
-			if ok && len(refusals) < 5 && !slices.Contains(refusals, unroutable.Reason) {
-				refusals = append(refusals, unroutable.Reason)
-				d.warn(check, "rows would be dead-lettered: "+unroutable.Reason)
-			}
+			refusals.report(check, err)
 			return
+		}
+		if d.predictsFailure(row) {
+			refusals.report("rows", row.Err)
 		}
 
 		if use := (schemaUse{rec.Topic, string(d.cfg.Kafka.Schemas.AppendRecordName(nil, &rec))}); !slices.Contains(found.schemas, use) {
