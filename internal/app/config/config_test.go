@@ -179,6 +179,21 @@ func TestGuessedPrefixes(t *testing.T) {
 	}
 }
 
+// Container images often have _FILE forms of their variables, but libpq has none.
+func TestFileFormsOfLibpqVariables(t *testing.T) {
+	for _, name := range []string{"PGPASSWORD", "PGUSER", "PGHOST", "PGPORT", "PGDATABASE"} {
+		_, warnings, err := Load(minimalEnv(name + "_FILE=/run/secrets/x"))
+		if want := name + "_FILE has no effect: set " + name + ", or use DATABASE_URL_FILE"; err != nil || strings.Join(warnings, "\n") != want {
+			t.Errorf("warnings %q, want %q: %v", warnings, want, err)
+		}
+	}
+
+	// An entrypoint script has read the file.
+	if _, warnings, err := Load(minimalEnv("PGPASSWORD_FILE=/run/secrets/x", "PGPASSWORD=x")); err != nil || len(warnings) > 0 {
+		t.Errorf("with PGPASSWORD: warnings %q: %v", warnings, err)
+	}
+}
+
 func TestNamesOfOtherKafkaClients(t *testing.T) {
 	for theirs, ours := range map[string]string{
 		"KAFKA_BOOTSTRAP_SERVERS": "KAFKA_BROKERS",

@@ -60,6 +60,8 @@ func checkUnknown(vars map[string]string) (problems Problems, warnings []string)
 			problems = append(problems, fmt.Errorf(`%s is unknown: "walrelay config" lists every variable`, name))
 		case foreignNames[upper] != nil:
 			warnings = append(warnings, name+" has no effect: walrelay uses "+strings.Join(foreignNames[upper], " and "))
+		case isLibpqFile(name, vars):
+			warnings = append(warnings, name+" has no effect: set "+strings.TrimSuffix(name, "_FILE")+", or use DATABASE_URL_FILE")
 		case own && slices.Contains(known, upper+"_FILE"):
 			warnings = append(warnings, name+" has no effect: did you mean "+upper+"_FILE?")
 		case isTypo(name, near, distance):
@@ -71,6 +73,12 @@ func checkUnknown(vars map[string]string) (problems Problems, warnings []string)
 		}
 	}
 	return problems, warnings
+}
+
+// isLibpqFile reports whether name is the _FILE form of a libpq variable that is unset. If that is set, a script has read the file.
+func isLibpqFile(name string, vars map[string]string) bool {
+	variable, isFile := strings.CutSuffix(name, "_FILE")
+	return isFile && vars[variable] == "" && slices.Contains([]string{"PGHOST", "PGPORT", "PGDATABASE", "PGUSER", "PGPASSWORD"}, variable)
 }
 
 // foreignNames maps the variables that are usual with other Kafka clients to our settings.
