@@ -194,7 +194,11 @@ func environment(t *testing.T, pod, container any, secrets map[string]string) (e
 	}
 	kubelet := strings.NewReplacer(at(container, "volumeMounts", 0, "mountPath").(string), dir, "$$", "$", "$(HOME)", "expanded")
 	for _, e := range at(container, "env").([]any) {
-		environ = append(environ, at(e, "name").(string)+"="+kubelet.Replace(at(e, "value").(string)))
+		if value, ok := at(e, "value").(string); ok {
+			environ = append(environ, at(e, "name").(string)+"="+kubelet.Replace(value))
+		} else {
+			environ = append(environ, at(e, "name").(string)+"="+secrets[at(e, "valueFrom", "secretKeyRef", "name").(string)])
+		}
 	}
 	return environ
 }

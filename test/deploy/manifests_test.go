@@ -177,7 +177,7 @@ func byKind(t *testing.T, path string) map[string]object {
 func variables(container any) map[string]string {
 	all := map[string]string{}
 	for _, e := range at(container, "env").([]any) {
-		all[at(e, "name").(string)] = at(e, "value").(string)
+		all[at(e, "name").(string)], _ = at(e, "value").(string) // empty for a secretKeyRef
 	}
 	return all
 }
@@ -205,8 +205,9 @@ func TestKubernetes(t *testing.T) {
 	}
 
 	dns := at(kinds["NetworkPolicy"], "spec", "egress", 0)
-	if at(dns, "to") != nil || fmt.Sprint(at(dns, "ports")) != "[map[port:53 protocol:UDP] map[port:53 protocol:TCP]]" {
-		t.Errorf("the rule %v does not allow a DNS resolver on the node", dns)
+	const dnsPorts = "[map[port:53 protocol:UDP] map[port:53 protocol:TCP] map[port:5353 protocol:UDP] map[port:5353 protocol:TCP]]"
+	if at(dns, "to") != nil || fmt.Sprint(at(dns, "ports")) != dnsPorts {
+		t.Errorf("the rule %v does not allow a DNS resolver on the node, or that of OpenShift", dns)
 	}
 
 	label := fmt.Sprint(at(pods, "metadata", "labels"))

@@ -16,6 +16,11 @@ env: {}
 # Variables to read from existing Secrets. Each key is mounted as a file, which <VARIABLE>_FILE names.
 #   DATABASE_URL: {name: walrelay, key: database-url}
 #   KAFKA_TLS_CA: {name: kafka-ca, key: ca.crt}
+#
+# The following are passed as variables instead, so restart the pods after a rotation (kubectl rollout restart):
+# - PGHOST, PGPORT, PGDATABASE, PGUSER and PGPASSWORD, which supply what DATABASE_URL omits. They apply to all pipelines.
+# - KAFKA_BROKERS and KAFKA_SASL_USERNAME.
+# - KAFKA_SASL_PASSWORD, if its user comes from secrets too. A new password would otherwise be sent with the old user.
 secrets: {}
 
 # An existing ConfigMap of CA certificates, mounted at /etc/walrelay/ca. Refer to its files with
@@ -56,6 +61,7 @@ migration:
   enabled: false
   args: []
   # Credentials of the table's owner, by full name: DATABASE_URL or PIPELINE_ORDERS_DATABASE_URL.
+  # PGUSER and PGPASSWORD apply only if the URL has no user and no password.
   secrets: {}
 
 # If true, any failing pipeline or shard makes its pod unready, which stops a rolling update.
@@ -67,7 +73,7 @@ podDisruptionBudget:
 networkPolicy:
   enabled: false
   monitoringNamespace: monitoring
-  # PostgreSQL, every Kafka broker, and any schema registry, token endpoint or KDC. Port 53 is always allowed, for DNS.
+  # PostgreSQL, every Kafka broker, and any schema registry, token endpoint or KDC. The DNS ports 53 and 5353 are always allowed.
   # To obtain AWS credentials, an IAM role for a service account needs 443, and EKS Pod Identity needs 80.
   egressPorts: [5432, 9092, 9093]
 

@@ -6,6 +6,7 @@ env:
   KAFKA_MAX_MESSAGE_BYTES: 2000000
 secrets:
   DATABASE_URL: {name: shop, key: url}
+  PGPASSWORD: {name: role, key: password}
 shards: 2
 pipelines:
   orders:

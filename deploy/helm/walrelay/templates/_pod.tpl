@@ -98,12 +98,19 @@ ConfigMap would pass the settings of a bad rollout to the old pods when they res
 */}}
 {{- define "walrelay.containerEnv" -}}
 {{- $env := include "walrelay.env" .root | fromJson -}}
+{{- $direct := include "walrelay.directSecrets" (dict "pipelines" .root.Values.pipelines "env" $env "secrets" .secrets) | fromJson -}}
 {{- range $variable, $_ := .secrets -}}
-  {{- $_ := unset $env $variable -}}
-  {{- $_ := set $env (print (trimSuffix "_FILE" $variable) "_FILE") (print "/run/secrets/walrelay/" $variable) -}}
+  {{- $file := print (trimSuffix "_FILE" $variable) "_FILE" -}}
+  {{- $env = omit $env $variable $file -}}
+  {{- if not (hasKey $direct $variable) -}}
+    {{- $_ := set $env $file (print "/run/secrets/walrelay/" $variable) -}}
+  {{- end -}}
 {{- end -}}
 {{- /* "$$" keeps Kubernetes from expanding $(NAME). */ -}}
 {{- range $variable, $value := $env }}
 - {name: {{ $variable }}, value: {{ $value | replace "$" "$$" | toJson }}}
+{{- end }}
+{{- range $variable, $secret := $direct }}
+- {name: {{ $variable }}, valueFrom: {secretKeyRef: {{ toJson $secret }}}}
 {{- end }}
 {{- end -}}

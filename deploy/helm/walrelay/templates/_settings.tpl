@@ -18,6 +18,38 @@ PIPELINE_{{ . | upper | replace "-" "_" }}_
 {{- end -}}
 
 {{/*
+The secrets that a container gets as variables, as JSON. Takes pipelines, env and secrets. They have no _FILE form,
+except for the Kafka password: a file would be reread after a rotation, but its user would not.
+*/}}
+{{- define "walrelay.directSecrets" -}}
+{{- $libpq := list "PGHOST" "PGPORT" "PGDATABASE" "PGUSER" "PGPASSWORD" -}}
+{{- $names := $libpq -}}
+{{- range $pipeline := keys .pipelines | sortAlpha | concat (list "") -}}
+  {{- $prefix := and $pipeline (include "walrelay.prefix" $pipeline) -}}
+  {{- range $libpq -}}
+    {{- if and $pipeline (hasKey $.secrets (print $prefix .)) -}}
+      {{- fail (printf "secrets: pipeline %s cannot have its own %s, which applies to all pipelines: give it a DATABASE_URL" $pipeline .) -}}
+    {{- end -}}
+  {{- end -}}
+
+  {{- $user := print $prefix "KAFKA_SASL_USERNAME" -}}
+  {{- $password := print $prefix "KAFKA_SASL_PASSWORD" -}}
+  {{- $names = concat $names (list (print $prefix "KAFKA_BROKERS") $user) -}}
+  {{- $inheritsUser := and (hasKey $.secrets "KAFKA_SASL_USERNAME") (not (hasKey $.env $user)) -}}
+  {{- if or (hasKey $.secrets $user) $inheritsUser -}}
+    {{- $names = append $names (hasKey $.secrets $password | ternary $password "KAFKA_SASL_PASSWORD") -}}
+  {{- end -}}
+{{- end -}}
+{{- $direct := dict -}}
+{{- range $variable, $secret := .secrets -}}
+  {{- if has $variable $names -}}
+    {{- $_ := set $direct $variable $secret -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $direct -}}
+{{- end -}}
+
+{{/*
 The variables of one pipeline that decide how it serves OUTBOX_TABLES, as JSON. It is empty for a
 pipeline with a single table. Takes values and name, which is empty if there are no pipelines.
 */}}

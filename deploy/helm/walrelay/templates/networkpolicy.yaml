@@ -18,6 +18,9 @@ spec:
     - ports:
         - {protocol: UDP, port: 53}
         - {protocol: TCP, port: 53}
+        # OpenShift's resolver listens on 5353, and the policy applies to that port, not to its Service's.
+        - {protocol: UDP, port: 5353}
+        - {protocol: TCP, port: 5353}
     # PostgreSQL and every Kafka broker
     - ports:
         {{- range .Values.networkPolicy.egressPorts }}
