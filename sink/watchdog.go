@@ -18,6 +18,10 @@ const (
 	// doubles until records are acknowledged again.
 	stallTimeout    = time.Minute
 	maxStallTimeout = time.Hour
+
+	// After that timeout, Kafka must be reachable at this many of the watchdog's ticks, because a client needs a moment
+	// to resume after an outage. They need not be consecutive, so that a flapping connection cannot hide a stall.
+	stallTicks = 5
 )
 
 // watchdog logs when acknowledgements stop and resume, and restarts a stalled client. It returns
@@ -62,7 +66,10 @@ func (p *Producer) watchdog(ctx context.Context) error {
 }
 
 // stallDetector holds the current stall timeout.
-type stallDetector struct{ timeout time.Duration }
+type stallDetector struct {
+	timeout time.Duration
+	ticks   int // at which Kafka was reachable, since the timeout expired
+}
 
 // stalled reports whether the client should be replaced. It is called every second with the age of
 // the oldest record and the time since the last produce request.
@@ -70,10 +77,19 @@ func (d *stallDetector) stalled(oldest, quiet time.Duration, connected bool) boo
 	if oldest < ackWarningAge {
 		d.timeout = stallTimeout
 	}
-	if min(oldest, quiet) < d.timeout || !connected {
+	if min(oldest, quiet) < d.timeout {
+		d.ticks = 0
 		return false
 	}
 
+	if connected {
+		d.ticks++
+	}
+	if d.ticks < stallTicks {
+		return false
+	}
+
+	d.ticks = 0
 	d.timeout = min(2*d.timeout, maxStallTimeout)
 	return true
 }

@@ -204,10 +204,49 @@ func TestStalledClientIsReplaced(t *testing.T) {
 			ends = append(ends, s)
 		}
 	}
-	if !slices.Equal(ends, []int{60, 201, 240, 480}) {
+	if !slices.Equal(ends, []int{64, 205, 244, 484}) {
 		t.Errorf("replaced after %v s", ends)
 	}
-	if pt.stalled(0, 0, true); pt.stalled(time.Hour, time.Second, true) || !pt.stalled(time.Hour, time.Hour, true) {
-		t.Error("the stall detector misclassified a client")
+
+	pt.stalled(0, 0, true) // resets the timeout
+	for tick := 1; tick <= 2*stallTicks; tick++ {
+		if pt.stalled(time.Hour, time.Second, true) {
+			t.Error("a client that sends requests counts as stalled")
+		}
+	}
+	for tick := 1; tick <= stallTicks; tick++ {
+		if got := pt.stalled(time.Minute, time.Minute, true); got != (tick == stallTicks) {
+			t.Errorf("at tick %d after the timeout, stalled is %t", tick, got)
+		}
+	}
+}
+
+// A client needs a moment to send its records after an outage, but repeated outages must not hide a stall.
+func TestStallAfterOutage(t *testing.T) {
+	for name, c := range map[string]struct {
+		connected func(second int) bool
+		sendsAt   int // from this second on
+		want      []int
+	}{
+		"it recovers":             {func(s int) bool { return s >= 70 }, 73, nil},
+		"it recovers much later":  {func(s int) bool { return s < 30 || s >= 100 }, 103, nil},
+		"it remains stalled":      {func(s int) bool { return s >= 70 }, 200, []int{74}},
+		"the connection flickers": {func(s int) bool { return s%2 == 1 }, 200, []int{69}},
+	} {
+		var d stallDetector
+		var stalls []int
+		for s := range 115 {
+			age := time.Duration(s) * time.Second
+			quiet := age
+			if s >= c.sendsAt {
+				quiet = 0
+			}
+			if d.stalled(age, quiet, c.connected(s)) {
+				stalls = append(stalls, s)
+			}
+		}
+		if !slices.Equal(stalls, c.want) {
+			t.Errorf("%s: replaced after %v s, want %v", name, stalls, c.want)
+		}
 	}
 }
