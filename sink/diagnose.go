@@ -20,8 +20,8 @@ const TransactionTimeout = transactionTimeout
 // only the settings that the producer cannot do without.
 func (c *Config) NewTopic(name string) kmsg.CreateTopicsRequestTopic { return c.newTopic(name, true) }
 
-// Explain diagnoses a failed first connection. hint is the suggested fix, or empty for a plain
-// network error. wasRefused reports an authentication or certificate failure.
+// Explain diagnoses a failed first connection. hint is the suggested fix, or empty unless the error
+// points to TLS or SASL. wasRefused reports an authentication or certificate failure.
 func (c *Config) Explain(err error) (hint string, wasRefused bool) {
 	return c.auth().Explain(err)
 }

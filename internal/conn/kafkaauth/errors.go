@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"net"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -43,7 +44,12 @@ func isTLSAlert(err error) bool {
 	return ok && op.Op == "remote error"
 }
 
-// Explain diagnoses a failed first connection. hint is empty for a plain network error.
+// isAlertInPlaintext reports whether kgo has read a TLS alert in place of a response. That error has no type.
+func isAlertInPlaintext(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "appear to be a tls alert record")
+}
+
+// Explain diagnoses a failed first connection. hint is empty unless the error points to TLS or SASL.
 func (c *Config) Explain(err error) (hint string, refused bool) {
 	return cmp.Or(c.AuthHint(err), c.ProtocolHint(err)), IsFailure(err)
 }
@@ -78,7 +84,6 @@ func (c *Config) ProtocolHint(err error) string {
 	const otherPort = "or use another port in KAFKA_BROKERS"
 	_, notTLS := errors.AsType[tls.RecordHeaderError](err)
 	_, eof := errors.AsType[*kgo.ErrFirstReadEOF](err)
-	_, network := errors.AsType[net.Error](err)
 	switch {
 	case c.SASL.Mechanism == mechanismKerberos && errors.Is(err, context.DeadlineExceeded):
 		return "check KAFKA_BROKERS, and " + reachKDC
@@ -93,8 +98,7 @@ func (c *Config) ProtocolHint(err error) string {
 			otherPort + "), or require authentication (KAFKA_SASL_MECHANISM) or a client certificate (KAFKA_TLS_CERT_FILE)"
 	case eof && c.SASL.Mechanism == "":
 		return "the listener may require TLS (set KAFKA_TLS=true) or require authentication (set KAFKA_SASL_MECHANISM)"
-	case eof, !network && !c.TLS.Enabled:
-		// A TLS listener sends a plaintext client an alert, which kgo fails to parse.
+	case eof, !c.TLS.Enabled && isAlertInPlaintext(err):
 		return "the listener probably requires TLS: set KAFKA_TLS=true, " + otherPort
 	}
 	return ""

@@ -133,7 +133,7 @@ func (p *pass) connect() (*consumer, error) {
 
 // explain appends the fix to a Kafka error, if one is known.
 func (c *consumer) explain(err error) error {
-	if fix, _ := c.pass.audit.o.Kafka.Explain(err); fix != "" && !errors.Is(err, kerr.TopicAuthorizationFailed) {
+	if fix, _ := c.pass.audit.o.Kafka.Explain(err); fix != "" {
 		return fmt.Errorf("%w: %s", err, fix)
 	}
 	return explainDenial(err)
