@@ -41,7 +41,7 @@ release: ## Build dist/ and push the image and the Helm chart: make release TAG=
 	$(GO) run ./packaging -tag "$${TAG:?}" -image "$${IMAGE:?}" $(ARGS)
 
 TARGETS := test-integration test-versions test-long test-chaos test-simulation test-race test-packaging test-examples \
-           test-debezium test-apicurio test-frameworks test-kafka3
+           test-debezium test-apicurio test-frameworks test-kafka3 test-zookeeper
 
 # Trade memory for less garbage collection in the compiler, the linters and the tests.
 test test-extended $(TARGETS) lint dist release: export GOGC := 400
@@ -53,7 +53,7 @@ test test-extended $(TARGETS): export GLIBC_TUNABLES := glibc.malloc.hugetlb=1:g
 # PostgreSQL for them. Its file targets.go defines each target, and what CI leaves to make test-all.
 UP    := WALRELAY_BINARY='$(CURDIR)/.cache/walrelay' .cache/up
 SUITE  = $(UP) -postgres=false $(WITHOUT) -- .cache/suite $(ARGS)
-test-simulation test-kafka3: WITHOUT := -kafka=false
+test-simulation test-kafka3 test-zookeeper: WITHOUT := -kafka=false
 
 .PHONY: test-tools
 test-tools:
@@ -77,6 +77,7 @@ test-extended: ## Run lint, apidiff, vuln and the test-* targets below, all from
 test-integration: ## Test every feature with Kafka and one PostgreSQL version
 test-versions: ## Run the version-sensitive tests on the rest of PostgreSQL 14 to 19
 test-kafka3: ## Run the tests of transactions and of the main paths on Kafka 3
+test-zookeeper: ## Run the same tests on Kafka 2.8.1, and a few on a cluster without topic ids
 test-long: ## Run the large and exhaustive tests, including upgrades from older releases
 test-chaos: ## Run 75 seconds of chaos for each relay mode and delivery mode, and a shorter run for the pool
 test-simulation: ## Run the simulation's main scenarios with the race detector, and all those that make test omits

@@ -18,7 +18,8 @@ jobs:
       targets: >-
         ["test", "lint", "apidiff",
         "test-integration ARGS=-ci", "test-versions ARGS=-ci", "test-long ARGS=-ci", "test-chaos ARGS=-ci", "test-simulation ARGS=-ci",
-        "test-kafka3 ARGS=-ci", "test-race ARGS=-ci", "test-packaging ARGS=-ci", "test-examples ARGS=-ci", "test-debezium ARGS=-ci"]
+        "test-kafka3 ARGS=-ci", "test-zookeeper ARGS=-ci", "test-race ARGS=-ci", "test-packaging ARGS=-ci", "test-examples ARGS=-ci",
+        "test-debezium ARGS=-ci"]
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')

@@ -39,6 +39,8 @@ type settings struct {
 	Data             string
 	Listeners        []Listener
 	More             map[string]string
+	ZooKeeper        bool   // it has the port of the controller
+	Protocol         string // inter.broker.protocol.version; empty for the default
 }
 
 // Listener is a broker listener in addition to the default PLAINTEXT one.
@@ -101,6 +103,8 @@ type Broker struct {
 	set     settings
 	flags   []string // JVM flags
 
+	zookeeper *child.Process // nil with KRaft
+
 	mu struct {
 		sync.Mutex
 		process *child.Process
@@ -157,10 +161,20 @@ func (b *Broker) prepare(advertised string) error {
 	if advertised == "" {
 		b.set.Advertised = b.Direct()
 	}
+
+	b.set.ZooKeeper = withZooKeeper()
+	b.set.Protocol = os.Getenv(EnvProtocol)
+	if err := writeProperties(filepath.Join(b.dir.Path, "server.properties"), b.set); err != nil {
+		return err
+	}
+
+	if b.set.ZooKeeper {
+		return b.startZooKeeper()
+	}
 	if err := os.CopyFS(b.set.Data, os.DirFS(b.install.formatted())); err != nil {
 		return fmt.Errorf("copy the formatted data folder: %w", err)
 	}
-	return writeProperties(filepath.Join(b.dir.Path, "server.properties"), b.set)
+	return nil
 }
 
 func (s *settings) assignListenerPorts() error {
@@ -190,9 +204,9 @@ func (b *Broker) Start(ctx context.Context) error {
 
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
-	log, err := os.OpenFile(b.LogPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	log, err := b.openLog()
 	if err != nil {
-		return fmt.Errorf("open the log: %w", err)
+		return err
 	}
 	defer log.Close() // the child has its own copy
 
@@ -208,6 +222,14 @@ func (b *Broker) Start(ctx context.Context) error {
 		return err
 	}
 	return b.waitLocked(ctx)
+}
+
+func (b *Broker) openLog() (*os.File, error) {
+	log, err := os.OpenFile(b.LogPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return nil, fmt.Errorf("open the log: %w", err)
+	}
+	return log, nil
 }
 
 // waitLocked waits until the broker has registered, after which topics can be created.
@@ -264,7 +286,7 @@ func (b *Broker) Signal(sig os.Signal) error {
 }
 
 // Close kills the broker and removes its data.
-func (b *Broker) Close() error { return errors.Join(b.Kill(), b.dir.Remove()) }
+func (b *Broker) Close() error { return errors.Join(b.Kill(), b.killZooKeeper(), b.dir.Remove()) }
 
 // Addr returns the advertised host:port.
 func (b *Broker) Addr() string { return b.set.Advertised }

@@ -1,5 +1,5 @@
-// Package kraft runs Apache Kafka in KRaft mode from Maven artifacts. It requires
-// only a JDK and mvn.
+// Package kraft runs Apache Kafka from Maven artifacts, in KRaft mode or, for old versions, with
+// ZooKeeper. It requires only a JDK and mvn.
 package kraft
 
 import (
@@ -21,8 +21,14 @@ const (
 	// Version3 is a release without transaction version 2.
 	Version3 = "3.9.1"
 
+	// OldestVersion is the oldest release that walrelay supports. It runs with ZooKeeper.
+	OldestVersion = "2.8.1"
+
 	// EnvVersion selects the version of the brokers that this package starts.
 	EnvVersion = "HARNESS_KAFKA_VERSION"
+
+	// EnvProtocol selects their inter.broker.protocol.version, and with it ZooKeeper.
+	EnvProtocol = "HARNESS_KAFKA_PROTOCOL"
 )
 
 // Selected returns the version that Find provides.
@@ -37,9 +43,15 @@ type Install struct{ *jars.Install }
 // Find returns the cached Kafka, downloading it first if needed and fetch is set.
 func Find(ctx context.Context, cfg localdev.Config, fetch bool, progress func(string)) (*Install, error) {
 	version := Selected()
-	in, err := jars.Find(ctx, cfg, jars.Program{
+	program := jars.Program{
 		Name: "Apache Kafka " + version, Folder: "kafka-" + version, Parts: []string{"org.apache.kafka:kafka_2.13:" + version}, Prepare: format,
-	}, fetch, progress)
+	}
+	if withZooKeeper() {
+		program.Folder += "-zookeeper"
+		program.Prepare = nil
+	}
+
+	in, err := jars.Find(ctx, cfg, program, fetch, progress)
 	if err != nil {
 		return nil, err
 	}
@@ -56,6 +68,10 @@ func format(ctx context.Context, in *jars.Install) error {
 
 // formatNode writes server.properties to dir and formats the node's data directory.
 func formatNode(ctx context.Context, in *jars.Install, dir string, s settings) error {
+	if withZooKeeper() {
+		return errNeedsKRaft
+	}
+
 	properties := filepath.Join(dir, "server.properties")
 	if err := writeProperties(properties, s); err != nil {
 		return err

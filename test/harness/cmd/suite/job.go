@@ -81,9 +81,10 @@ func (j job) arguments() []string {
 		const onlyGo = `exec env PATH="$(go env GOROOT)/bin" "$@"`
 		args = append([]string{"sh", "-c", onlyGo, "sh", "JAVA_HOME=", harness.EnvBrokers + "=", harness.EnvStrict + "=", up, "-postgres=false", "--"}, args...)
 	}
-	if j.kafka3 {
+	if j.kafka.version != "" {
 		up := filepath.Join(j.pkg.root(), upPath)
-		args = append([]string{"env", harness.EnvBrokers + "=", kraft.EnvVersion + "=" + kraft.Version3, up, "-postgres=false", "--"}, args...)
+		env := []string{"env", harness.EnvBrokers + "=", kraft.EnvVersion + "=" + j.kafka.version, kraft.EnvProtocol + "=" + j.kafka.protocol}
+		args = slices.Concat(env, []string{up, "-postgres=false", "--"}, args)
 	}
 	if j.background {
 		return append([]string{"nice", "-n", "19"}, args...)

@@ -86,9 +86,13 @@ type selection struct {
 	background  bool // it only computes, and no result depends on timing
 	heavy       bool // it puts its own servers under a constant load, which takes most of a processor
 	exhaustive  bool // it is a long test at the full depth of make test-all
-	kafka3      bool // each process gets a Kafka 3 broker
 	withoutJava bool // each process gets the broker of a machine that has neither Java nor a container engine
+
+	kafka oldKafka // if set, each process gets such a broker
 }
+
+// oldKafka is a release of Kafka, and its inter.broker.protocol.version unless that is the default.
+type oldKafka struct{ version, protocol string }
 
 // expand turns the selections into jobs. pattern selects tests as the flag -run of go test does.
 func expand(ctx context.Context, selections []selection, pattern string) ([]job, error) {

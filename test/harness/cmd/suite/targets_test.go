@@ -116,7 +116,7 @@ func TestCILeavesAFixedList(t *testing.T) {
 	}
 
 	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "frameworks", "PostgreSQL 17", "releases before the latest",
-		"TestOperatorActions", "packaging", "further PostgreSQL versions", "two thirds"} {
+		"TestOperatorActions", "packaging", "further PostgreSQL versions", "two thirds", "Kafka 2.8.1"} {
 		if !strings.Contains(strings.Join(p.omitted, "\n"), what) {
 			t.Errorf("CI does not report that it leaves %s: %q", what, p.omitted)
 		}
