@@ -16,17 +16,20 @@ import (
 // do not report their version, so it tests for the DescribeTopicPartitions API, which was introduced
 // together with the cap (KIP-966).
 func (c *cluster) capsMinISR(ctx context.Context) bool {
+	resp, err := c.apiVersions(ctx, c.alive)
+	return err == nil && slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+		return k.ApiKey == kmsg.DescribeTopicPartitions.Int16()
+	})
+}
+
+func (c *cluster) apiVersions(ctx context.Context, broker int) (*kmsg.ApiVersionsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName = "walrelay"
 	req.ClientSoftwareVersion = "1"
-
-	resp, err := req.RequestWith(ctx, c.client.Broker(c.alive))
-	return err == nil && slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
-		return k.ApiKey == kmsg.DescribeTopicPartitions.Int16()
-	})
+	return req.RequestWith(ctx, c.client.Broker(broker))
 }
 
 // tooFewReplicas reports a min.insync.replicas above the topic's replication factor.

@@ -19,6 +19,7 @@ import (
 func (c *cluster) checkExactlyOnce(ctx context.Context) {
 	const check = "transactions"
 	id := c.cfg.Kafka.TransactionalID
+	protocol := onceValue(c.checker, "transaction protocol", func() transactionProtocol { return c.readTransactionProtocol(ctx) })
 	err := c.probeTransactionalID(ctx, id)
 	switch {
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
@@ -26,8 +27,15 @@ func (c *cluster) checkExactlyOnce(ctx context.Context) {
 			c.allow("--resource-pattern-type prefixed --transactional-id "+quoted(id), "Write", "Describe"))
 	case err != nil:
 		c.fail(check, err.Error())
-	default:
+	case protocol.safe(), protocol.upgradable():
 		c.ok(check, "the relay can use transactional ids that begin with %q", id)
+	default:
+		c.ok(check, "the relay can use transactional ids that begin with %q; "+markerRisk, id)
+	}
+
+	if protocol.upgradable() {
+		c.warn(check, "the cluster supports transaction.version=2, but has not enabled it: "+markerRisk,
+			shell("kafka-features.sh --bootstrap-server %s upgrade --feature transaction.version=2", c.servers()))
 	}
 
 	c.once(ctx, "transaction settings", c.checkTransactionSettings)

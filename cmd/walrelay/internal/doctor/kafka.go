@@ -251,7 +251,7 @@ func addressesOf(all []kmsg.MetadataResponseBroker) (addresses []string) {
 
 // checkClock checks for clock skew. Only the DescribeQuorum response reveals Kafka's time.
 func (c *cluster) checkClock(ctx context.Context) {
-	const notChecked = "not checked: requires Kafka 3.3 or later and the Describe ACL on the cluster"
+	const notChecked = "not checked: requires Kafka 3.3 or later with KRaft, and the Describe ACL on the cluster"
 	ctx, done := context.WithTimeout(ctx, requestTimeout)
 	defer done()
 
