@@ -37,7 +37,7 @@ func (txs *transactions) abort(ctx context.Context, err error) error {
 	if isFenced(err) {
 		txs.p.log.Warn("kafka fenced the transactional producer", "transactional_id", txs.id(), "error", err,
 			"possible_cause", fmt.Sprintf("another relay became the leader, a transaction exceeded %v, "+
-				"or a relay for a copy of this database uses the same KAFKA_TRANSACTIONAL_ID", transactionTimeout))
+				"Kafka expired the transactional id of an idle relay, or a relay for a copy of this database uses the same KAFKA_TRANSACTIONAL_ID", transactionTimeout))
 	}
 
 	return txs.failure()
@@ -71,8 +71,8 @@ func (txs *transactions) discardClient(ctx context.Context, client *kgo.Client) 
 	}
 }
 
-// isFenced reports whether the producer epoch was superseded, by another producer or by a
-// transaction timeout. Kafka does not distinguish the two.
+// isFenced reports whether the producer epoch was superseded, by another producer, a transaction
+// timeout or the expiry of the transactional id. The error does not reliably tell which.
 func isFenced(err error) bool {
 	codes := []error{kerr.ProducerFenced, kerr.InvalidProducerEpoch, kerr.InvalidProducerIDMapping, kerr.InvalidTxnState}
 	return slices.ContainsFunc(codes, func(code error) bool { return errors.Is(err, code) })
