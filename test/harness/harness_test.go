@@ -64,6 +64,21 @@ func TestRequestedMajors(t *testing.T) {
 	}
 }
 
+func TestRequestedReleases(t *testing.T) {
+	t.Setenv(EnvReleases, "14.2, 15.10")
+	got, err := requestedReleases()
+	if err != nil || len(got) != 2 || got[14].Artifact != "14.2.0" || got[15].Minor != 10 {
+		t.Errorf("got %v, %v", got, err)
+	}
+
+	for _, text := range []string{"14", "14.2.0", "14.2/.."} {
+		t.Setenv(EnvReleases, text)
+		if _, err := Majors(t.Context()); err == nil {
+			t.Errorf("%q was accepted", text)
+		}
+	}
+}
+
 func TestSkipIsListed(t *testing.T) {
 	list := filepath.Join(t.TempDir(), "list")
 	t.Setenv(EnvNotRun, list)

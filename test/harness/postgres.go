@@ -26,7 +26,8 @@ type Server struct {
 type Option func(*serverOptions)
 
 type serverOptions struct {
-	major    int // 0: the first of PG_VERSIONS, else the preferred one of this machine
+	major    int    // 0: the first of PG_VERSIONS, else the preferred one of this machine
+	release  string // overrides major
 	settings map[string]string
 	noSync   bool
 }
@@ -34,6 +35,9 @@ type serverOptions struct {
 // Major pins the PostgreSQL major version. If this run does not use that version (see Majors), the
 // test runs only in make test-versions.
 func Major(major int) Option { return func(c *serverOptions) { c.major = major } }
+
+// Release pins an exact release, such as "15.7", which is downloaded. Assign such a test to a suite with Only.
+func Release(version string) Option { return func(c *serverOptions) { c.release = version } }
 
 // Setting sets a server parameter. Tests with identical settings share a server.
 func Setting(name, value string) Option {
@@ -73,14 +77,14 @@ func Postgres(t testing.TB, opts ...Option) *Server {
 	t.Helper()
 	ctx := setUp(t)
 	c := applyOptions(opts)
-	if len(c.settings) == 0 {
+	if len(c.settings) == 0 && c.release == "" {
 		if s := inheritedServer(t, c.major); s != nil {
 			return s
 		}
 	}
 
-	binaries := binariesFor(t, ctx, c.major)
-	key := fmt.Sprint(binaries.Major, c.settings) // fmt sorts a map's keys
+	binaries := c.binaries(t, ctx)
+	key := fmt.Sprint(binaries, c.settings) // fmt sorts a map's keys
 	shared.Lock()
 	defer shared.Unlock()
 
@@ -106,7 +110,7 @@ func Fresh(t testing.TB, opts ...Option) *Server {
 	t.Helper()
 	ctx := setUp(t)
 	c := applyOptions(opts)
-	binaries := binariesFor(t, ctx, c.major)
+	binaries := c.binaries(t, ctx)
 	server, err := StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: c.settings, NoSync: c.noSync, Parent: dataParent()})
 	if err != nil {
 		t.Fatal(err)
@@ -170,6 +174,10 @@ func EachVersion(t *testing.T, test func(t *testing.T, server *Server), opts ...
 // Majors returns the PostgreSQL majors of this run: those in PG_VERSIONS, or else the preferred
 // one on this machine.
 func Majors(ctx context.Context) ([]int, error) {
+	if _, err := requestedReleases(); err != nil { // later, a mistake would only skip the tests
+		return nil, err
+	}
+
 	requested, err := requestedMajors()
 	if err != nil {
 		return requested, err
@@ -219,7 +227,26 @@ func requestedMajors() ([]int, error) {
 	return majors, nil
 }
 
-// binariesFor locates the PostgreSQL binaries, or skips the test if they are unavailable.
+// binaries locates the PostgreSQL binaries, or skips the test if they are unavailable.
+func (c *serverOptions) binaries(t testing.TB, ctx context.Context) localdev.Binaries {
+	t.Helper()
+	if c.release == "" {
+		return binariesFor(t, ctx, c.major)
+	}
+
+	release, err := localdev.ParseRelease(c.release)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	binaries, err := findRelease(ctx, release, nil)
+	if err != nil {
+		Skip(t, t.Name()+" on "+release.String(), err.Error())
+	}
+	return binaries
+}
+
+// binariesFor is binaries for a major version.
 func binariesFor(t testing.TB, ctx context.Context, major int) localdev.Binaries {
 	t.Helper()
 	majors, err := Majors(ctx)
@@ -245,9 +272,38 @@ func binariesFor(t testing.TB, ctx context.Context, major int) localdev.Binaries
 
 // findBinaries locates the PostgreSQL binaries, and downloads them if that is allowed.
 func findBinaries(ctx context.Context, major int, progress func(localdev.Progress)) (localdev.Binaries, error) {
+	releases, err := requestedReleases()
+	if err != nil {
+		return localdev.Binaries{}, err
+	}
+	if release, exact := releases[major]; exact {
+		return findRelease(ctx, release, progress)
+	}
+
 	binaries, err := localdev.Find(ctx, localConfig(), major)
 	if errors.Is(err, localdev.ErrNotFound) && mayFetch() {
 		return localdev.Ensure(ctx, localConfig(), major, progress)
 	}
 	return binaries, err
+}
+
+// findRelease is findBinaries for an exact release.
+func findRelease(ctx context.Context, release localdev.Release, progress func(localdev.Progress)) (localdev.Binaries, error) {
+	if mayFetch() {
+		return localdev.EnsureRelease(ctx, localConfig(), release, progress)
+	}
+	return localdev.FindRelease(ctx, localConfig(), release)
+}
+
+// requestedReleases reads PG_RELEASES, and returns its releases by major version.
+func requestedReleases() (map[int]localdev.Release, error) {
+	releases := map[int]localdev.Release{}
+	for _, version := range strings.Fields(strings.ReplaceAll(os.Getenv(EnvReleases), ",", " ")) {
+		release, err := localdev.ParseRelease(version)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", EnvReleases, err)
+		}
+		releases[release.Major] = release
+	}
+	return releases, nil
 }

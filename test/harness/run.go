@@ -32,6 +32,7 @@ const (
 	EnvNotRun   = "HARNESS_NOT_RUN"  // file that Skip and Note append to
 	EnvLogs     = "HARNESS_LOGS"     // folder for the logs of servers of failed tests
 	EnvVersions = "PG_VERSIONS"      // majors for EachVersion: "15,17" or "all"
+	EnvReleases = "PG_RELEASES"      // exact releases to use for their majors: "14.2,15.7"
 	EnvSuites   = "HARNESS_SUITES"   // suites to enable (see Only): "long,examples" or "all"
 	EnvStrict   = "HARNESS_STRICT"   // not empty: a missing tool or server fails the run
 
@@ -43,7 +44,7 @@ const (
 var shared struct {
 	sync.Mutex
 	running  bool                        // TestMain has called Run
-	postgres map[string]*localdev.Server // by major and settings
+	postgres map[string]*localdev.Server // by binaries and settings
 	cluster  *Cluster
 }
 

@@ -74,13 +74,29 @@ func Find(ctx context.Context, cfg Config, major int) (Binaries, error) {
 		}
 	}
 
-	if cache, err := CacheFolder(cfg); err == nil && major == tooOld().Major {
-		if b, err := identify(ctx, filepath.Join(folderOf(cache, tooOld()), "bin")); err == nil {
-			return b, nil
-		}
+	if major == tooOld().Major {
+		return FindRelease(ctx, cfg, tooOld())
+	}
+	return Binaries{}, ErrNotFound
+}
+
+// EnsureRelease returns the binaries of an exact release, downloading them if necessary. progress may be nil.
+func EnsureRelease(ctx context.Context, cfg Config, release Release, progress func(Progress)) (Binaries, error) {
+	return fetchFirst(ctx, cfg, []Release{release}, progress)
+}
+
+// FindRelease is like EnsureRelease but returns ErrNotFound instead of downloading.
+func FindRelease(ctx context.Context, cfg Config, release Release) (Binaries, error) {
+	cache, err := CacheFolder(cfg)
+	if err != nil {
+		return Binaries{}, ErrNotFound
 	}
 
-	return Binaries{}, ErrNotFound
+	b, err := identify(ctx, filepath.Join(folderOf(cache, release), "bin"))
+	if err != nil {
+		return Binaries{}, ErrNotFound
+	}
+	return b, nil
 }
 
 // Available lists the usable installations in order of preference: PG_BIN, PATH, the standard
