@@ -85,7 +85,9 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 // The release has recorded its prefix in walrelay_state, and a message waits in the slot.
 func TestMessageRecordOfARelease(t *testing.T) {
 	t.Parallel()
-	for _, released := range []program{fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, latestRelease} {
+	for _, released := range []program{
+		fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, twelfthRelease, latestRelease,
+	} {
 		t.Run(string(released), func(t *testing.T) { testMessageRecord(t, released) })
 	}
 }
