@@ -47,6 +47,10 @@ func ReconnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout
 		log.Warn("notice from PostgreSQL", "severity", n.Severity, "message", n.Message, "detail", n.Detail)
 	}
 	ApplySettingsAfterConnect(cfg)
+	configure := cfg.ValidateConnect
+	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		return explainRejectedSQL(ServerVersion(conn), configure(ctx, conn))
+	}
 
 	conn, err := pgconn.ConnectConfig(ctx, cfg)
 	if err != nil && IsAuthenticationFailure(ConnectError(db, err)) {
@@ -68,6 +72,10 @@ func ReconnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout
 // replicationError explains a failed replication connection. An SQL connection has already
 // succeeded, so an authentication failure here is specific to replication.
 func replicationError(db *pgx.ConnConfig, err error) error {
+	if explained, ok := errors.AsType[*ModeError](err); ok {
+		return explained
+	}
+
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
 		return ConnectError(db, err)
