@@ -15,6 +15,9 @@ func TestSlotDropIsAdvisedOnlyForAnErrorInTheWAL(t *testing.T) {
 	const cost = "that loses events"
 	statement := func(code string) error { return fmt.Errorf("write the slot record: %w", &pgconn.PgError{Code: code}) }
 	stream := func(code string) error { return &delivery.StreamError{Err: &pgconn.PgError{Code: code}} }
+	memory := func(version int, code, message string) error {
+		return &delivery.StreamError{Err: &pgconn.PgError{Code: code, Message: message}, Version: version}
+	}
 	for name, c := range map[string]struct {
 		err  error
 		want string
@@ -24,6 +27,10 @@ func TestSlotDropIsAdvisedOnlyForAnErrorInTheWAL(t *testing.T) {
 		"failing trigger":             {statement("P0001"), "doctor"},
 		"corrupt table":               {statement("XX001"), "doctor"},
 		"corrupt WAL":                 {stream("XX000"), "slot drop"},
+		"out of memory":               {memory(160010, "53200", "out of memory"), "more memory"},
+		"out of memory by a bug":      {memory(160009, "53200", "out of memory"), "upgrade"},
+		"allocation by a bug":         {memory(160009, "XX000", "invalid memory alloc request size 1585837200"), "upgrade"},
+		"corrupt WAL beside that bug": {memory(160009, "XX000", "could not map filenode"), "slot drop"},
 		"malformed stream":            {fmt.Errorf("decode: %w", &decoder.MalformedError{Kind: 'b'}), "slot drop"},
 	} {
 		got := adviseOnStuck(c.err, "", cost)

@@ -53,6 +53,33 @@ func TestRepeatedErrorAtOnePositionIsStuck(t *testing.T) {
 	}
 }
 
+// A relay that cannot poll exits unless the error is transient.
+func TestStreamOutOfMemoryIsStuckButTransient(t *testing.T) {
+	statement := &pgconn.PgError{Code: "53200"}
+	stream := &delivery.StreamError{Err: statement}
+	broken := &pgconn.PgError{Code: "XX000"}
+	for name, c := range map[string]struct {
+		ends  []error
+		stuck bool
+	}{
+		"three streams":           {[]error{stream, stream, stream}, true},
+		"two streams":             {[]error{stream, stream}, false},
+		"statements":              {[]error{statement, statement, statement}, false},
+		"followed by other error": {[]error{stream, stream, stream, broken}, false},
+	} {
+		for _, gap := range []time.Duration{time.Second, 5 * time.Minute} {
+			b := newBackoff()
+			var got *postgres.ModeError
+			for i, err := range c.ends {
+				got = b.stuck(err, progress{}, time.Unix(0, 0).Add(time.Duration(i)*gap), error.Error)
+			}
+			if (got != nil) != c.stuck || (got != nil && !got.Transient) {
+				t.Errorf("%s, every %v: %#v", name, gap, got)
+			}
+		}
+	}
+}
+
 func TestBackoffGrowsAndIsCancellable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBackoff()

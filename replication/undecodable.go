@@ -45,7 +45,7 @@ func (s *session) streamError(err error) error {
 			return skip(state.CausePublication, to)
 		}
 	}
-	return &delivery.StreamError{Err: err}
+	return &delivery.StreamError{Err: err, Version: s.info.Version}
 }
 
 // encodingRemedy tells the operator how to get past text that cannot be converted, and how the rows

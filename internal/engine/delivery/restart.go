@@ -86,7 +86,10 @@ func RoutineRestart(err error) *RestartError {
 }
 
 // A StreamError has ended a running stream. Unlike the error of a statement, it can lie in the WAL itself.
-type StreamError struct{ Err error }
+type StreamError struct {
+	Err     error
+	Version int // the server's server_version_num
+}
 
 func (e *StreamError) Error() string { return "stream: " + e.Err.Error() }
 func (e *StreamError) Unwrap() error { return e.Err }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/base/pgbugs"
 	"walrelay/internal/conn/postgres"
 )
 
@@ -49,10 +50,10 @@ LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid LEFT JOIN pg_stat_replicati
 		return Stall{}, fmt.Errorf("read the activity of the walsender: %w", err)
 	}
 
-	return f.explain(settings, a), nil
+	return f.explain(settings, a, postgres.ServerVersion(conn.PgConn())), nil
 }
 
-func (f *StallFinder) explain(settings Settings, a walsenderActivity) Stall {
+func (f *StallFinder) explain(settings Settings, a walsenderActivity, version int) Stall {
 	f.spilled = f.spilled || strings.HasPrefix(a.wait, "ReorderBuffer") || f.last != nil && a.spillBytes > f.last.spillBytes
 	f.last = &a
 
@@ -70,6 +71,11 @@ func (f *StallFinder) explain(settings Settings, a walsenderActivity) Stall {
 			Remedy: "find that session, and end its transaction:" + postgres.ShowSQL("SELECT * FROM pg_stat_activity WHERE pid = %d", a.blocker),
 		}
 	case idle:
+	case (f.spilled || a.visible) && pgbugs.InvalidationGrowth.Affects(version):
+		return Stall{
+			Text:   "PostgreSQL is still decoding the WAL: either it has a large transaction, or it has met a bug of this release: " + pgbugs.InvalidationGrowth.What,
+			Remedy: "if the lag does not shrink, " + pgbugs.UpgradeAdvice(version) + ", and keep the slot",
+		}
 	case f.spilled:
 		return Stall{
 			Text:   "PostgreSQL is decoding a large transaction, which it has spilled to disk, and later events wait for it",

@@ -27,11 +27,21 @@ func TestStallCauses(t *testing.T) {
 		var f StallFinder
 		var got Stall
 		for _, a := range c.seen {
-			got = f.explain(c.settings, a)
+			got = f.explain(c.settings, a, 160010)
 		}
 		if !strings.Contains(got.Text, c.want) || (got.Text == "") != (c.want == "") {
 			t.Errorf("%s: got %q, want %q", name, got.Text, c.want)
 		}
+	}
+}
+
+func TestBusyWalsenderOfAReleaseWithTheMemoryBug(t *testing.T) {
+	var f StallFinder
+	if got := f.explain(Settings{}, walsenderActivity{visible: true}, 160009); !strings.Contains(got.Remedy, "upgrade to PostgreSQL 16.") {
+		t.Errorf("a busy walsender: %+v", got)
+	}
+	if got := f.explain(Settings{}, walsenderActivity{visible: true, waitType: "Client"}, 160009); got != (Stall{}) {
+		t.Errorf("an idle walsender: %+v", got)
 	}
 }
 
