@@ -5,6 +5,9 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
 )
 
 // emptiedByRecreation reports whether the publication has no tables, and the outbox was created after Up had applied m,
@@ -38,4 +41,23 @@ func planPublicationRepair(ctx context.Context, conn *pgx.Conn, o Options, step 
 	step.Notes = append(step.Notes, "adds the table again, because it was recreated; this does not restore a row filter",
 		"rows that the new table already has are not in the stream: with RELAY_AFTER_PUBLISH=keep, find them with walrelay audit")
 	return step, nil
+}
+
+// alteration assumes that the publication has a slot, because Options does not name one.
+func alteration(conn *pgx.Conn, o Options) slot.Alteration {
+	return slot.Alteration{Version: postgres.ServerVersion(conn.PgConn()), Table: o.Table.SQL()}
+}
+
+// lockForRepair takes the locks that a step needs if it adds the table to the publication again.
+func lockForRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) error {
+	if step.Version != publicationVersion || !step.repairs {
+		return nil
+	}
+
+	for _, statement := range alteration(conn, o).Locks() {
+		if _, err := conn.Exec(ctx, statement); err != nil {
+			return fmt.Errorf("lock out the writers of %s (repeat the command after a lock timeout): %w", o.Table, err)
+		}
+	}
+	return nil
 }

@@ -27,7 +27,7 @@ func normalise(output string) string {
 	return strings.Join(strings.Fields(variableValues.ReplaceAllString(strings.Join(strings.Fields(output), " "), "#")), " ")
 }
 
-var versionWarning = regexp.MustCompile(`(?m)^warn(  version +PostgreSQL) \S+ has known bugs.*\n.*upgrade to (\S+) or later\n`)
+var versionWarning = regexp.MustCompile(`(?m)^warn(  version +PostgreSQL) \S+ has known bugs.*\n.*upgrade to PostgreSQL (\S+) or later\n`)
 
 // onCurrentVersion returns what doctor would print if the test server had the latest minor version.
 func onCurrentVersion(output string) string {

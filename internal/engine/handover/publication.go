@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/base/pgbugs"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/slot"
@@ -52,6 +53,9 @@ func (k *Keeper) comparePublication(ctx context.Context, conn *pgx.Conn, info ta
 		}
 	case status.Version.RedefinedSince(old):
 		remedy := "none after a single ALTER PUBLICATION or ALTER TABLE; otherwise run "
+		if pgbugs.StalePublication.Affects(info.Version) {
+			remedy = "run "
+		}
 		if r.Publication.TableOID != status.TableOID {
 			remedy = "the table is a new one: unless it joined the publication before its first event, run "
 		}
@@ -59,7 +63,21 @@ func (k *Keeper) comparePublication(ctx context.Context, conn *pgx.Conn, info ta
 			"publication", status.Version.Name, "from_lsn", g.From.String(), "to_lsn", g.To.String(), "remedy", remedy+k.outbox.Command("audit"))
 	}
 
+	k.warnOfStaleDefinition(info, status, r.Publication.Version)
 	return opened, k.recordPublication(ctx, conn, info, status, r)
+}
+
+// warnOfStaleDefinition logs if the walsender may go on with the old version of the publication. The relay cannot
+// see whether it does. A new walsender is safe once it starts after the transactions that were open during the change.
+func (k *Keeper) warnOfStaleDefinition(info table.Info, status slot.Status, old state.PublicationVersion) {
+	if old.Name == "" || !status.Version.RedefinedSince(old) || !pgbugs.StalePublication.Affects(info.Version) {
+		return
+	}
+
+	k.log.Warn("the stream may keep the publication's old definition, and then also omits later events or sends excluded ones",
+		"publication", status.Version.Name, "reason", pgbugs.Name(info.Version)+" has a bug: "+pgbugs.StalePublication.What,
+		"remedy", "unless the writers were stopped or locked out for the change, wait until the open transactions have ended and the slot has caught up, "+
+			"restart the relay, and run "+k.outbox.Command("audit")+"; to prevent this, "+pgbugs.UpgradeAdvice(info.Version))
 }
 
 // warnIfUnverified handles a slot for which no version of the publication is recorded. It reports
@@ -142,6 +160,7 @@ func (s *Start) adoptPublication(ctx context.Context) error {
 	changed := s.gap.Open && old.Name != "" && status.Version.RedefinedSince(old)
 	if changed {
 		s.gap.From = min(s.gap.From, s.record.Verified)
+		s.keeper.warnOfStaleDefinition(s.info, status, old)
 	}
 	if changed || s.gap.Open && s.gap.Cause == state.CausePublication {
 		if err := s.extendGapPastWriters(ctx); err != nil {

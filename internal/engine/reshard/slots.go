@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"walrelay/internal/base/pgbugs"
 	"walrelay/internal/base/timing"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/shard"
@@ -52,6 +53,13 @@ func (c *change) prepare(ctx context.Context, inWAL bool) error {
 		return nil
 	}
 
+	if err := c.createSlots(ctx); err != nil {
+		return err
+	}
+	return c.awaitWriters(ctx)
+}
+
+func (c *change) createSlots(ctx context.Context) error {
 	return c.eachShard(ctx, c.options.Count, func(m *slot.Manager) error {
 		c.options.Log.Info("creating slot; this waits for running write transactions", "slot", m.Names.Slot())
 		status, err := m.Status(ctx, c.conn)
@@ -61,6 +69,21 @@ func (c *change) prepare(ctx context.Context, inWAL bool) error {
 		c.publications[m.Outbox.Shard] = state.PublicationRecord{Version: status.Version, TableOID: status.TableOID, TableSince: status.Current}
 		return m.CreateWithSQL(ctx, c.conn, c.info)
 	})
+}
+
+// awaitWriters waits for the transactions inside which a new slot may have started. They then commit before the LSN at
+// which the old shards stop, and those publish them.
+func (c *change) awaitWriters(ctx context.Context) error {
+	if !pgbugs.IncompleteSlot.Affects(c.info.Version) {
+		return nil
+	}
+
+	c.options.Log.Info("waiting for running write transactions, whose events the new slots may lack on this release of PostgreSQL")
+	writers, err := slot.FindOpenWriters(ctx, c.conn)
+	if err != nil {
+		return err
+	}
+	return await(ctx, "the running write transactions to end (see pg_stat_activity, column backend_xid, and pg_prepared_xacts)", writers.Ended)
 }
 
 func (c *change) createPublications(ctx context.Context) error {

@@ -160,41 +160,62 @@ func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error
 	return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
 }
 
-// AwaitWriters waits for all currently running write transactions to end. It allocates a
-// transaction id as the upper bound. A snapshot's xmax would not do: it follows the last completed
-// transaction, and running ones can have higher ids.
+// AwaitWriters waits for all currently running write transactions to end, and fails if that takes long.
 func (m *Manager) AwaitWriters(ctx context.Context, sql *pgx.Conn) error {
-	read := func(what string) (n uint64, err error) {
-		limited, done := postgres.WithTimeout(ctx)
-		defer done()
-		var text string
-		if err := sql.QueryRow(limited, "/* walrelay:running */ SELECT "+what+"::text").Scan(&text); err != nil {
-			return 0, fmt.Errorf("check for running transactions: %w", err)
-		}
-		_, err = fmt.Sscan(text, &n)
-		return n, err
-	}
+	return awaitWriters(ctx, sql, m.Names.Slot())
+}
 
-	own, err := read("pg_current_xact_id()")
+func awaitWriters(ctx context.Context, sql *pgx.Conn, slot string) error {
+	writers, err := FindOpenWriters(ctx, sql)
 	if err != nil {
 		return err
 	}
 
 	for deadline := time.Now().Add(createTimeout); ; {
-		oldest, err := read("pg_snapshot_xmin(pg_current_snapshot())")
+		ended, err := writers.Ended(ctx)
 		if err != nil {
 			return err
 		}
-		if oldest > own {
+		if ended {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("slot %q is not ready: a transaction whose rows it may lack has not ended within %v: %s",
-				m.Names.Slot(), createTimeout, blocker(ctx, sql))
+			return fmt.Errorf("slot %q is not ready: a transaction whose rows it may lack has not ended within %v: %s", slot, createTimeout, blocker(ctx, sql))
 		}
 
 		if err := timing.Sleep(ctx, writerPoll); err != nil {
 			return err
 		}
 	}
+}
+
+// OpenWriters stands for the write transactions that were running at some moment.
+type OpenWriters struct {
+	conn  *pgx.Conn
+	bound uint64 // above all their ids
+}
+
+// FindOpenWriters allocates a transaction id as the upper bound of the running write transactions. A snapshot's
+// xmax would not do: it follows the last completed transaction, and running ones can have higher ids.
+func FindOpenWriters(ctx context.Context, conn *pgx.Conn) (OpenWriters, error) {
+	bound, err := readXID(ctx, conn, "pg_current_xact_id()")
+	return OpenWriters{conn: conn, bound: bound}, err
+}
+
+// Ended reports whether all of the transactions have ended.
+func (w OpenWriters) Ended(ctx context.Context) (bool, error) {
+	oldest, err := readXID(ctx, w.conn, "pg_snapshot_xmin(pg_current_snapshot())")
+	return oldest > w.bound, err
+}
+
+func readXID(ctx context.Context, conn *pgx.Conn, expression string) (xid uint64, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	var text string
+	if err := conn.QueryRow(ctx, "/* walrelay:running */ SELECT "+expression+"::text").Scan(&text); err != nil {
+		return 0, fmt.Errorf("check for running transactions: %w", err)
+	}
+	_, err = fmt.Sscan(text, &xid)
+	return xid, err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/base/pgbugs"
 	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/state"
@@ -289,7 +290,22 @@ func (pl *Planner) sweepAdvice() string {
 	return fmt.Sprintf("The relay finds them in the table within a few times RELAY_SWEEP_INTERVAL=%v and publishes them after newer events.", pl.Sweep)
 }
 
+// create returns once the slot has all of every transaction that commits later.
 func (pl *Planner) create(ctx context.Context) error {
+	if err := pl.createSlot(ctx); err != nil {
+		return err
+	}
+	if !pgbugs.IncompleteSlot.Affects(pl.Info.Version) {
+		return nil
+	}
+
+	if err := awaitWriters(ctx, pl.Conn, pl.Slot); err != nil {
+		return fmt.Errorf("%w; drop the slot with %s %s, and create it again", err, pl.Outbox.Command("slot drop"), pl.Slot)
+	}
+	return nil
+}
+
+func (pl *Planner) createSlot(ctx context.Context) error {
 	// Slot creation waits on transaction locks. Only statement_timeout should limit that wait.
 	if _, err := pl.Conn.Exec(ctx, "SET lock_timeout = 0"); err != nil {
 		return fmt.Errorf("disable lock_timeout: %w", err)

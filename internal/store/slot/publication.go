@@ -87,6 +87,7 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, status S
 	}
 
 	name := pgx.Identifier{m.Names.Publication()}.Sanitize()
+	alter := m.Alteration(status, info.Version)
 	missed := ""
 	if status.Slot {
 		missed = "rows committed meanwhile are in the table but not in the stream"
@@ -95,7 +96,7 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, status S
 	switch {
 	case status.TableOID != info.TableOID:
 		const restart = "if walrelay has exited, start it again" // a relay that polls meanwhile streams again by itself
-		remedy := postgres.ShowSQL("ALTER PUBLICATION %s SET TABLE %s", name, m.Outbox.Table.SQL()) +
+		remedy := alter.ShowTables("ALTER PUBLICATION "+name+" SET TABLE "+m.Outbox.Table.SQL()) +
 			strings.TrimSuffix("(use ADD TABLE if the publication has other tables to keep); "+restart+"; "+missed, "; ")
 		if status.Member {
 			remedy = "none: the publication includes the new table; " + restart
@@ -113,7 +114,7 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, status S
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not exist", m.Names.Publication()),
-			Remedy: postgres.ShowSQL("%s", m.createPublicationSQL(info)) + missed,
+			Remedy: alter.ShowDefinition(m.createPublicationSQL(info)) + missed,
 		}
 	case len(status.otherOutboxes) > 0:
 		return &postgres.ModeError{
@@ -126,26 +127,26 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, status S
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish inserts", m.Names.Publication()),
-			Remedy: postgres.ShowSQL("ALTER PUBLICATION %s SET (publish = 'insert')", name) + missed,
+			Remedy: alter.ShowDefinition("ALTER PUBLICATION "+name+" SET (publish = 'insert')") + missed,
 		}
 	case !status.Member && !status.ViaRoot && info.Kind == "p":
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
-			Remedy: postgres.ShowSQL("ALTER PUBLICATION %s SET (publish_via_partition_root = true)", name) + "and, unless it already lists the table, run" +
-				postgres.ShowSQL("ALTER PUBLICATION %s ADD TABLE %s", name, m.Outbox.Table.SQL()) + missed,
+			Remedy: alter.ShowDefinition("ALTER PUBLICATION "+name+" SET (publish_via_partition_root = true)") +
+				"and, unless it already lists the table, run" + alter.ShowTables(m.AddTableSQL()) + missed,
 		}
 	case !status.Member:
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
-			Remedy: postgres.ShowSQL("ALTER PUBLICATION %s ADD TABLE %s", name, m.Outbox.Table.SQL()) + missed,
+			Remedy: alter.ShowTables(m.AddTableSQL()) + missed,
 		}
 	case len(status.MissingColumns) > 0:
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q omits columns of table %s: %s", m.Names.Publication(), m.Outbox.Table, strings.Join(status.MissingColumns, ", ")),
-			Remedy: postgres.ShowSQL("%s", m.WholeTableSQL(status.RowFilter)) +
+			Remedy: alter.ShowTables(m.WholeTableSQL(status.RowFilter)...) +
 				"streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
 		}
 	}
@@ -174,15 +175,18 @@ func (m *Manager) checkAllTables(status Status, info table.Info) error {
 	}
 }
 
-// WholeTableSQL returns statements that remove the column list and keep the row filter. SET TABLE
-// would also remove the publication's other tables.
-func (m *Manager) WholeTableSQL(filter string) string {
-	name := pgx.Identifier{m.Names.Publication()}.Sanitize()
-	table := m.Outbox.Table.SQL()
+// AddTableSQL returns the statement that adds the outbox to the publication. Show it with Alteration.ShowTables.
+func (m *Manager) AddTableSQL() string {
+	return "ALTER PUBLICATION " + postgres.Ident(m.Names.Publication()) + " ADD TABLE " + m.Outbox.Table.SQL()
+}
+
+// WholeTableSQL returns statements for Alteration.ShowTables that remove the column list, and set a row filter unless
+// that is empty. SET TABLE would also remove the publication's other tables.
+func (m *Manager) WholeTableSQL(filter string) []string {
 	if filter != "" {
 		filter = " WHERE (" + filter + ")" // PostgreSQL prints a column or a function call without the parentheses
 	}
-	return fmt.Sprintf("BEGIN; ALTER PUBLICATION %s DROP TABLE %s; ALTER PUBLICATION %s ADD TABLE %s%s; COMMIT", name, table, name, table, filter)
+	return []string{"ALTER PUBLICATION " + postgres.Ident(m.Names.Publication()) + " DROP TABLE " + m.Outbox.Table.SQL(), m.AddTableSQL() + filter}
 }
 
 const publicationOptions = "publish = 'insert', publish_via_partition_root = true"

@@ -92,9 +92,8 @@ func (m *Manager) eachPublication(ctx context.Context, conn *pgx.Conn, count int
 // repairPublication is like EnsurePublication, but also corrects the publication of a shard.
 func (m *Manager) repairPublication(ctx context.Context, conn *pgx.Conn, status Status, info table.Info) (err error) {
 	if status.Publication && errors.As(m.checkShardPublication(ctx, conn, status, info), new(*postgres.ModeError)) {
-		if _, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf("ALTER PUBLICATION %[1]s SET (%[2]s); ALTER PUBLICATION %[1]s SET TABLE %[3]s",
-			postgres.Ident(m.Names.Publication()), publicationOptions, m.memberSQL(info))); err != nil {
-			return fmt.Errorf("correct publication %q: %w", m.Names.Publication(), err)
+		if err := m.correctPublication(ctx, conn, status, info); err != nil {
+			return err
 		}
 		status, err = m.Status(ctx, conn)
 	}
@@ -102,6 +101,29 @@ func (m *Manager) repairPublication(ctx context.Context, conn *pgx.Conn, status 
 		return err
 	}
 	return m.EnsurePublication(ctx, conn, status, info)
+}
+
+// correctPublication gives the publication of a shard its options and its row filter, in one transaction.
+func (m *Manager) correctPublication(ctx context.Context, conn *pgx.Conn, status Status, info table.Info) error {
+	alter := m.Alteration(status, info.Version)
+	name := postgres.Ident(m.Names.Publication())
+	options := fmt.Sprintf("ALTER PUBLICATION %s SET (%s)", name, publicationOptions)
+	if alter.atRisk() && (!status.Inserts || (!status.ViaRoot && info.Kind == "p")) { // no lock protects that change
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("the options of publication %q exclude the rows of table %s", m.Names.Publication(), m.Outbox.Table),
+			Remedy: alter.ShowDefinition(options) + "and repeat this command",
+		}
+	}
+
+	statements := append(alter.Locks(), options, fmt.Sprintf("ALTER PUBLICATION %s SET TABLE %s", name, m.memberSQL(info)))
+	_, err := postgres.QuerySimple(ctx, conn.PgConn(), strings.Join(statements, "; "))
+	switch {
+	case postgres.IsLockTimeout(err):
+		return fmt.Errorf("correct publication %q: %w: repeat this command", m.Names.Publication(), err)
+	case err != nil:
+		return fmt.Errorf("correct publication %q: %w", m.Names.Publication(), err)
+	}
+	return nil
 }
 
 // memberSQL returns the table as a publication lists it.
@@ -137,7 +159,8 @@ func (m *Manager) DropPublicationSQL() string {
 	return strings.Join(postgres.LockOutWritersSQL(m.Outbox.Table.SQL()), "; ") + "; DROP PUBLICATION IF EXISTS " + postgres.Ident(m.Names.Publication())
 }
 
-// CreateWithSQL creates the slot on an ordinary connection, and disables its lock_timeout.
+// CreateWithSQL creates the slot on an ordinary connection, and disables its lock_timeout. On a release with
+// pgbugs.IncompleteSlot, the caller must then wait for the open writers.
 func (m *Manager) CreateWithSQL(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	return (&Planner{Conn: conn, Outbox: *m.Outbox, Info: info, Slot: m.Names.Slot(), Failover: m.Failover}).create(ctx)
+	return (&Planner{Conn: conn, Outbox: *m.Outbox, Info: info, Slot: m.Names.Slot(), Failover: m.Failover}).createSlot(ctx)
 }

@@ -1,45 +1,57 @@
 package doctor
 
-// A bug is a PostgreSQL defect that can lose changes or stop logical decoding.
-type bug struct {
-	what       string
-	introduced map[int]int // first affected minor version of each major; 0 if absent
-	fixed      map[int]int // first minor version with the fix; majors without an entry are not reported
-}
+import (
+	"fmt"
+	"strings"
 
-// The minor versions that were released together, by major version.
-var (
-	august2024   = map[int]int{14: 13, 15: 8, 16: 4}
-	november2024 = map[int]int{14: 15, 15: 10, 16: 6, 17: 2}
-	may2025      = map[int]int{14: 18, 15: 13, 16: 9, 17: 5}
-	august2025   = map[int]int{14: 19, 15: 14, 16: 10, 17: 6}
-	november2026 = map[int]int{14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
+	"walrelay/checkpoint"
+	"walrelay/internal/base/pgbugs"
+	"walrelay/relay"
 )
 
-// Source: the PostgreSQL release notes of the versions that fixed each bug.
-var bugs = []bug{
-	{what: "a new slot can start inside a transaction and miss its first rows", fixed: august2024},
-	{what: "a slot can be lost because its restart_lsn moves back to removed WAL", fixed: november2024},
-	{what: "logical decoding can lose changes after concurrent DDL that takes only a weak lock", fixed: may2025},
-	{what: "logical decoding can fail with a memory allocation error after DDL", introduced: may2025, fixed: august2025},
-	{what: "a checkpoint can remove WAL that a slot needs after a crash", fixed: august2025},
-	{what: "a concurrent checkpoint can invalidate a new slot", fixed: map[int]int{15: 16, 16: 12, 17: 8, 18: 2}},
-	{what: "logical decoding can be wrong after a catalog update was rolled back", fixed: november2026},
-	{what: "the walsender can use memory that it has freed", fixed: november2026},
+// checkVersion reports the server's release and its known bugs in logical decoding.
+func (d *database) checkVersion() {
+	const check = "version"
+	name := pgbugs.Name(d.server.Version)
+	if d.provider != selfHosted {
+		name += ", " + string(d.provider)
+	}
+
+	losing, others := divideBugs(d.server.Version, d.eventsAtRisk())
+	if len(losing)+len(others) == 0 || d.cfg.Relay.Mode == relay.Polling {
+		d.ok(check, "%s", name)
+		return
+	}
+
+	upgrade := do("%s", pgbugs.UpgradeAdvice(d.server.Version))
+	for _, what := range losing {
+		d.warn(check, fmt.Sprintf("%s has a bug that can lose events with your settings: %s", name, what), upgrade)
+	}
+	if len(others) > 0 {
+		d.warn(check, fmt.Sprintf("%s has known bugs that lose no event with your settings, unless the application deletes pending rows: %s",
+			name, strings.Join(others, "; ")), upgrade)
+	}
 }
 
-// bugsOf returns the known bugs of a server_version_num, and the first minor version without any.
-func bugsOf(version int) (what []string, fixed int) {
-	major := version / 10000
-	minor := version % 10000
-	for _, b := range bugs {
-		if minor >= b.fixed[major] {
-			continue
-		}
-		fixed = max(fixed, b.fixed[major])
-		if minor >= b.introduced[major] {
-			what = append(what, b.what)
+// eventsAtRisk returns the kinds of events that only the stream delivers with these settings.
+func (d *database) eventsAtRisk() (events pgbugs.Events) {
+	if d.outbox.AfterPublish == checkpoint.Keep || d.cfg.Relay.SweepInterval == 0 {
+		events |= pgbugs.UnscannedRows
+	}
+	if d.cfg.Replication.MessagePrefix != "" {
+		events |= pgbugs.Messages
+	}
+	return events
+}
+
+// divideBugs describes the bugs of a version that can lose some of the events, and its other bugs.
+func divideBugs(version int, events pgbugs.Events) (losing, others []string) {
+	for _, b := range pgbugs.Of(version) {
+		if b.Loses&events != 0 {
+			losing = append(losing, b.What)
+		} else {
+			others = append(others, b.What)
 		}
 	}
-	return what, fixed
+	return losing, others
 }

@@ -9,16 +9,14 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/base/pgbugs"
 	"walrelay/internal/conn/postgres"
 )
 
-func TestKnownBugsByVersion(t *testing.T) {
-	for _, test := range []struct{ version, bugs, minor int }{
-		{140024, 2, 25}, {140025, 0, 0}, {150007, 7, 20}, {150008, 6, 20}, {150013, 5, 20}, {150016, 2, 20}, {150020, 0, 0}, {160015, 2, 16}, {160016, 0, 0},
-		{170001, 6, 12}, {170005, 5, 12}, {170011, 2, 12}, {170012, 0, 0}, {180000, 3, 7}, {180006, 2, 7}, {180007, 0, 0}, {190000, 0, 0},
-	} {
-		if known, minor := bugsOf(test.version); len(known) != test.bugs || minor != test.minor {
-			t.Errorf("version %d: got bugs %q, fixed in minor %d; want %d bugs, minor %d", test.version, known, minor, test.bugs, test.minor)
+func TestBugsThatLoseEventsDependOnTheSettings(t *testing.T) {
+	for events, want := range map[pgbugs.Events]int{0: 0, pgbugs.UnscannedRows: 3, pgbugs.UnscannedRows | pgbugs.Messages: 6} {
+		if losing, others := divideBugs(150007, events); len(losing) != want || len(others) != 7-want {
+			t.Errorf("events %b: got %q and %q, want %d of 7 to lose events", events, losing, others, want)
 		}
 	}
 }

@@ -34,7 +34,7 @@ FROM pg_publication p WHERE p.pubname = $2`, d.server.TableOID, d.cfg.Replicatio
 		fix = append(fix, sql("ALTER PUBLICATION %s SET (publish_generated_columns = stored)", postgres.Ident(d.cfg.Replication.Publication)))
 	}
 	if hasList {
-		fix = append(fix, sql("%s", d.slots.WholeTableSQL(d.status.RowFilter)))
+		fix = append(fix, fixSteps(d.alteration().ShowTables(d.slots.WholeTableSQL(d.status.RowFilter)...))...)
 	}
 
 	if omitted := append(plain, stored...); len(omitted) > 0 {
@@ -50,13 +50,13 @@ FROM pg_publication p WHERE p.pubname = $2`, d.server.TableOID, d.cfg.Replicatio
 // viaRootFix makes the publication publish a partitioned table under its own name.
 func (d *database) viaRootFix(ctx context.Context) []Step {
 	name := postgres.Ident(d.cfg.Replication.Publication)
-	fix := []Step{sql("ALTER PUBLICATION %s SET (publish_via_partition_root = true)", name)}
+	fix := fixSteps(d.alteration().ShowDefinition("ALTER PUBLICATION " + name + " SET (publish_via_partition_root = true)"))
 	var listed bool
 	err := d.conn.QueryRow(ctx, `/* walrelay:root-listed */
 SELECT puballtables OR EXISTS (SELECT FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = $1) FROM pg_publication p WHERE pubname = $2`,
 		d.server.TableOID, d.cfg.Replication.Publication).Scan(&listed)
 	if err == nil && !listed {
-		fix = append(fix, sql("ALTER PUBLICATION %s ADD TABLE %s", name, d.outbox.Table.SQL()))
+		fix = append(fix, fixSteps(d.alteration().ShowTables(d.slots.AddTableSQL()))...)
 	}
 	return fix
 }

@@ -172,17 +172,7 @@ func (d *database) checkServer(ctx context.Context) {
 		transport = ", through a pooler or a proxy"
 	}
 	d.ok("connection", "role %q in database %q%s", d.outbox.Database.User, d.server.Database, transport)
-
-	version := fmt.Sprintf("PostgreSQL %d.%d", d.server.Version/10000, d.server.Version%10000)
-	if d.provider != selfHosted {
-		version += ", " + string(d.provider)
-	}
-
-	if known, minor := bugsOf(d.server.Version); len(known) > 0 && d.cfg.Relay.Mode != relay.Polling {
-		d.warn("version", fmt.Sprintf("%s has known bugs: %s", version, strings.Join(known, "; ")), do("upgrade to %d.%d or later", d.server.Version/10000, minor))
-	} else {
-		d.ok("version", "%s", version)
-	}
+	d.checkVersion()
 
 	switch {
 	case d.server.Standby:

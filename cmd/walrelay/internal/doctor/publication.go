@@ -62,13 +62,16 @@ func (d *database) checkPublication(ctx context.Context) {
 	status := d.status
 	name := postgres.Ident(d.cfg.Replication.Publication)
 	tbl := d.outbox.Table.SQL()
+	alter := d.alteration()
 	if !status.Publication {
 		if d.canCreatePublication(ctx) {
 			d.ok(check, "the relay will create %q at startup", d.cfg.Replication.Publication)
 			return
 		}
+
+		create := fmt.Sprintf("CREATE PUBLICATION %s FOR TABLE %s WITH (publish = 'insert', publish_via_partition_root = true)", name, tbl)
 		d.noWAL(check, fmt.Sprintf("%q does not exist, and role %q lacks the privileges to create it", d.cfg.Replication.Publication, d.outbox.Database.User),
-			sql("CREATE PUBLICATION %s FOR TABLE %s WITH (publish = 'insert', publish_via_partition_root = true)", name, tbl))
+			fixSteps(alter.ShowDefinition(create))...)
 		return
 	}
 
@@ -84,7 +87,7 @@ func (d *database) checkPublication(ctx context.Context) {
 		return
 	}
 	if !status.Inserts {
-		report("does not publish inserts", sql("ALTER PUBLICATION %s SET (publish = 'insert')", name))
+		report("does not publish inserts", fixSteps(alter.ShowDefinition("ALTER PUBLICATION "+name+" SET (publish = 'insert')"))...)
 	}
 
 	switch {
@@ -95,7 +98,7 @@ func (d *database) checkPublication(ctx context.Context) {
 		report(fmt.Sprintf("does not publish the partitions of %s under the root table's name", d.outbox.Table),
 			d.viaRootFix(ctx)...)
 	default:
-		report(fmt.Sprintf("does not include %s", d.outbox.Table), sql("ALTER PUBLICATION %s ADD TABLE %s", name, tbl))
+		report(fmt.Sprintf("does not include %s", d.outbox.Table), fixSteps(alter.ShowTables(d.slots.AddTableSQL()))...)
 	}
 
 	if len(status.MissingColumns) > 0 {
@@ -111,7 +114,7 @@ func (d *database) checkPublication(ctx context.Context) {
 
 	if status.RowFilter != "" {
 		d.warn(check, fmt.Sprintf("%q has a row filter, and excluded rows are never published: %s", d.cfg.Replication.Publication, status.RowFilter),
-			do("to remove the filter:"), sql("BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[2]s; COMMIT", name, tbl))
+			append([]Step{do("to remove the filter:")}, fixSteps(alter.ShowTables(d.slots.WholeTableSQL("")...))...)...)
 		problems++
 	}
 
@@ -125,6 +128,10 @@ func (d *database) checkPublication(ctx context.Context) {
 	if problems == 0 {
 		d.ok(check, "%q publishes every insert into %s", d.cfg.Replication.Publication, d.outbox.Table)
 	}
+}
+
+func (d *database) alteration() slot.Alteration {
+	return d.slots.Alteration(d.status, d.server.Version)
 }
 
 // canCreatePublication reports whether the role owns the table and has CREATE on the database.

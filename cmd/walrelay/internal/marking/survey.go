@@ -209,7 +209,8 @@ func (s *survey) readPublication(ctx context.Context) error {
 	case err != nil:
 		return err
 	case scope.ColumnList && (s.facts.addPublishedAt != "" || s.facts.addCreatedAt != ""):
-		return refuse("remove the list with ALTER PUBLICATION … SET TABLE", "publication %q has a column list, which would omit the new columns", name)
+		remove := m.Alteration(status, s.info.Version).ShowTables(m.WholeTableSQL(status.RowFilter)...)
+		return refuse("remove the list:"+remove, "publication %q has a column list, which would omit the new columns", name)
 	case scope.OtherTables || scope.OtherChanges:
 		s.note("Publication %q sends more than the inserts into the outbox, and is not changed. To restrict it, %s%s",
 			name, scope.NarrowAdvice(), postgres.ShowSQL("%s", m.NarrowSQL(scope, status.RowFilter)))
