@@ -18,10 +18,15 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+
+	"walrelay/test/harness"
 )
 
 // workDir holds the test binaries, and the logs and times of the last run.
 const workDir = ".cache/tests"
+
+// oldestRelease is the first PostgreSQL from which the relay can stream. CI uses it instead of the current release of its major.
+const oldestRelease = "14.2"
 
 // options are the flags.
 type options struct {
@@ -43,6 +48,10 @@ func main() {
 	// Some tests run make, which must not inherit the flags that this program was given.
 	os.Unsetenv("ARGS")
 	os.Unsetenv("MAKEFLAGS")
+	if o.ci && os.Getenv(harness.EnvReleases) == "" {
+		os.Setenv(harness.EnvReleases, oldestRelease)
+	}
+
 	if err := run(o, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "suite:", err)
 		os.Exit(1)
