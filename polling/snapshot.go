@@ -2,6 +2,7 @@ package polling
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -84,11 +85,20 @@ type snapshotSettler struct {
 	chunk *state.SnapshotChunk
 }
 
+// txAborted is the status of a connection whose transaction has failed.
+const txAborted = 'E'
+
+// errLockTimeout rolls back a transaction that a lock timeout has aborted, which the Settler reports only as locked rows.
+var errLockTimeout = errors.New("the dead-letter table is locked")
+
 func (s *snapshotSettler) Settle(ctx context.Context, rows []checkpoint.Pending, outcomes []checkpoint.Outcome) ([]checkpoint.Outcome, error) {
 	err := pgx.BeginFunc(ctx, s.conn, func(pgx.Tx) (err error) {
 		outcomes, err = s.Settler.Settle(ctx, rows, outcomes)
 		if err != nil {
 			return err
+		}
+		if s.conn.PgConn().TxStatus() == txAborted {
+			return errLockTimeout
 		}
 
 		var settled []checkpoint.Pending
@@ -99,5 +109,12 @@ func (s *snapshotSettler) Settle(ctx context.Context, rows []checkpoint.Pending,
 		}
 		return s.chunk.Remove(ctx, s.conn, settled)
 	})
-	return outcomes, err
+	if !errors.Is(err, errLockTimeout) {
+		return outcomes, err
+	}
+
+	for i := range outcomes { // the list still has all of them
+		outcomes[i] = checkpoint.Locked
+	}
+	return outcomes, nil
 }
