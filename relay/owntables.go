@@ -29,7 +29,7 @@ type ownTables struct {
 
 	known        state.OwnTables // the tables that the last Ensure found or created
 	checked      bool            // there was a previous session
-	stateDropped bool            // walrelay_state was dropped, and restoreState has yet to refill it
+	stateDropped bool            // walrelay_state was dropped or swapped, and restoreState has yet to refill it
 	paused       bool            // the whole relay was paused when the state was dropped
 
 	warnedSubscription bool
@@ -264,7 +264,7 @@ func (t *ownTables) checkSubscription(ctx context.Context, conn *pgx.Conn, found
 	return nil
 }
 
-// replaced reports whether a table that existed is gone or has another OID.
+// replaced reports whether a table or database that existed is gone or has another OID.
 func replaced(before, now uint32) bool { return before != 0 && now != before }
 
 // mayStartEmpty reports whether it is safe to create an empty walrelay_state. The relay would take
@@ -281,7 +281,19 @@ func (t *ownTables) mayStartEmpty(found state.OwnTables) bool {
 func (t *ownTables) report(found state.OwnTables) {
 	src := t.sources
 	installed := !t.checked && (found.Slot || found.Publication)
+
+	// In another database, a table that exists has another OID without having been dropped.
+	swapped := replaced(t.known.Database, found.Database)
+	stateSwapped := swapped && found.State != 0 && replaced(t.known.State, found.State)
+	lettersSwapped := swapped && found.DeadLetters != 0 && replaced(t.known.DeadLetters, found.DeadLetters)
+	if stateSwapped || lettersSwapped {
+		src.log.Warn("the database was replaced by another one, as in a restore: events may be redelivered, and only its own dead letters apply",
+			"remedy", "if the old database still exists, run "+src.outbox.Command("slot drop")+" against it (docs/operate/restore.md#restoring-a-backup)")
+	}
+
 	switch table := state.For(&src.outbox).SQLName(); {
+	case stateSwapped:
+		t.stateDropped = true
 	case replaced(t.known.State, found.State):
 		t.stateDropped = true
 		t.dropped.WithLabelValues("state").Inc()
@@ -304,6 +316,8 @@ func (t *ownTables) report(found state.OwnTables) {
 	}
 
 	switch table := src.outbox.Table.DeadLetters().SQL(); {
+	case lettersSwapped:
+		src.deadLetters.SetRows(0)
 	case replaced(t.known.DeadLetters, found.DeadLetters):
 		_, unwritten := src.deadLetters.Buffer.Counts() // these rows are still pending in the outbox
 		t.dropped.WithLabelValues("dead_letter").Inc()

@@ -3,7 +3,10 @@ package pgfake
 import "github.com/jackc/pgx/v5/pgtype"
 
 // stateOID is the OID of walrelay_state.
-const stateOID = 16501
+const (
+	databaseOID = 16384
+	stateOID    = 16501
+)
 
 // ownTables registers the statements that maintain the relay's own tables. The role may not create
 // tables, and the database is never moved by a dump or by logical replication.
@@ -11,7 +14,7 @@ func (s *Server) ownTables() {
 	const oid, boolean, int8 = pgtype.OIDOID, pgtype.BoolOID, pgtype.Int8OID
 	s.Handle(Statement{
 		Match:   Tagged("own-tables"),
-		Columns: []Column{{"state", oid}, {"dead_letters", oid}, {"slot", boolean}, {"publication", boolean}, {"subscriber", boolean}},
+		Columns: []Column{{"state", oid}, {"dead_letters", oid}, {"slot", boolean}, {"publication", boolean}, {"subscriber", boolean}, {"database", oid}},
 		Run: func(*Call) ([][]any, error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -27,7 +30,7 @@ func (s *Server) ownTables() {
 			for _, sl := range s.slots {
 				persistent = persistent || sl.owner == nil
 			}
-			return [][]any{{state, letters, persistent, !s.catalog.NoPublication, false}}, nil
+			return [][]any{{state, letters, persistent, !s.catalog.NoPublication, false, uint32(databaseOID)}}, nil
 		},
 	})
 

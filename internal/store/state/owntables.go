@@ -13,6 +13,7 @@ import (
 // OwnTables reports which of the relay's tables exist. It also reports whether the slot and the publication do,
 // because those show that walrelay was installed before, even if its tables are gone.
 type OwnTables struct {
+	Database           uint32 // the OID of the database, which a restore under the same name changes
 	State, DeadLetters uint32 // OIDs; 0 if the table does not exist
 	Slot, Publication  bool
 	Subscriber         bool // the database subscribes to some table; see ReadSubscription
@@ -36,10 +37,11 @@ func (t Table) QueueOwnTables(ctx context.Context, b *postgres.Batch) func() (Ow
 	rows := b.Query(ctx, `/* walrelay:own-tables */
 SELECT coalesce(to_regclass($1)::oid, 0), coalesce(to_regclass($2)::oid, 0),
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $3 AND database = current_database()),
-       EXISTS (SELECT FROM pg_publication WHERE pubname = $4), EXISTS (SELECT FROM pg_subscription_rel)`,
+       EXISTS (SELECT FROM pg_publication WHERE pubname = $4), EXISTS (SELECT FROM pg_subscription_rel),
+       (SELECT oid FROM pg_database WHERE datname = current_database())`,
 		t.SQLName(), t.outbox.Table.DeadLetters().SQL(), t.outbox.Names.Slot(), t.outbox.Names.Publication())
 	return func() (found OwnTables, err error) {
-		err = rows.Scan(&found.State, &found.DeadLetters, &found.Slot, &found.Publication, &found.Subscriber)
+		err = rows.Scan(&found.State, &found.DeadLetters, &found.Slot, &found.Publication, &found.Subscriber, &found.Database)
 		if err != nil {
 			return found, fmt.Errorf("look up the relay's tables: %w", err)
 		}
