@@ -39,7 +39,7 @@ func (r *refusals) report(check string, err error) {
 		reason = unroutable.Reason
 	} else if undecodable, ok := errors.AsType[*decoder.RowError](err); ok {
 		reason = fmt.Sprintf("column %q %v", undecodable.Column, undecodable.Err)
-		fix = r.database.undecodableFix(undecodable.Column)
+		fix = []Step{r.database.undecodableFix(undecodable.Column)}
 	}
 
 	if reason == "" || len(r.reasons) == maxRefusals || slices.Contains(r.reasons, reason) {
@@ -51,7 +51,7 @@ func (r *refusals) report(check string, err error) {
 }
 
 // undecodableFix names the settings that map a column, or one of its JSON fields.
-func (d *database) undecodableFix(column string) []Step {
+func (d *database) undecodableFix(column string) Step {
 	c := d.outbox.Columns
 	failed, _ := decoder.Locate(d.server.Columns, column)
 	var variables []string
@@ -64,12 +64,12 @@ func (d *database) undecodableFix(column string) []Step {
 		}
 	}
 
-	fix := []Step{do("correct the rows, and the application that writes them")}
+	const correct = "correct the rows and the application that writes them"
 	switch {
 	case len(variables) == 0:
-		return append(fix, do("or change the ROUTER_* setting that uses the column"))
-	case slices.Contains(variables, "OUTBOX_COLUMN_ID"), slices.Contains(variables, "OUTBOX_COLUMN_PAYLOAD"):
-		return append(fix, do("or change %s", strings.Join(variables, " or ")))
+		return do("%s, or change the ROUTER_* setting that uses the column", correct)
+	case slices.Contains(variables, "OUTBOX_COLUMN_ID"), slices.Contains(variables, "OUTBOX_COLUMN_PAYLOAD"): // neither can be -
+		return do("%s, or change %s", correct, strings.Join(variables, " or "))
 	}
-	return append(fix, do("or set %s to another column, or to - if events have no such value", strings.Join(variables, " and ")))
+	return do("%s; or set %s to another column, or to - if events have no such value", correct, strings.Join(variables, " and "))
 }
