@@ -58,11 +58,13 @@ func TestStreamOutOfMemoryIsStuckButTransient(t *testing.T) {
 	statement := &pgconn.PgError{Code: "53200"}
 	stream := &delivery.StreamError{Err: statement}
 	broken := &pgconn.PgError{Code: "XX000"}
+	allocation := &delivery.StreamError{Err: &pgconn.PgError{Code: "XX000", Message: "invalid memory alloc request size 1530640512"}, Version: 160009}
 	for name, c := range map[string]struct {
 		ends  []error
 		stuck bool
 	}{
 		"three streams":           {[]error{stream, stream, stream}, true},
+		"three allocations":       {[]error{allocation, allocation, allocation}, true},
 		"two streams":             {[]error{stream, stream}, false},
 		"statements":              {[]error{statement, statement, statement}, false},
 		"followed by other error": {[]error{stream, stream, stream, broken}, false},

@@ -92,11 +92,11 @@ func IsUnsendableValue(err error) bool {
 	return HasCode(err, pgerrcode.CharacterNotInRepertoire, pgerrcode.UntranslatableCharacter, pgerrcode.ProgramLimitExceeded, pgerrcode.InternalError)
 }
 
-// IsAllocationFailure reports whether the server has run out of memory, or has exceeded its limit for one allocation.
-// The latter has no SQLSTATE of its own, but its message is never translated.
-func IsAllocationFailure(err error) bool {
+// IsAllocationTooLarge reports whether the server has exceeded its limit of 1 GB for one allocation. That error
+// has no SQLSTATE of its own, but its message is never translated.
+func IsAllocationTooLarge(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (pg.Code == pgerrcode.OutOfMemory || strings.HasPrefix(pg.Message, "invalid memory alloc request size"))
+	return ok && strings.HasPrefix(pg.Message, "invalid memory alloc request size")
 }
 
 // Problems is a list of errors that are reported together, one per line.

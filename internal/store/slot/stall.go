@@ -73,7 +73,7 @@ func (f *StallFinder) explain(settings Settings, a walsenderActivity, version in
 	case idle:
 	case (f.spilled || a.visible) && pgbugs.InvalidationGrowth.Affects(version):
 		return Stall{
-			Text:   "PostgreSQL is still decoding the WAL: either it has a large transaction, or it has met a bug of this release: " + pgbugs.InvalidationGrowth.What,
+			Text:   "PostgreSQL is still decoding the WAL, because of a large transaction or a bug of this release: " + pgbugs.InvalidationGrowth.What,
 			Remedy: "if the lag does not shrink, " + pgbugs.UpgradeAdvice(version) + ", and keep the slot",
 		}
 	case f.spilled:
