@@ -38,7 +38,7 @@ func applyReleasedTable(t *testing.T, conn *pgx.Conn, o Options) {
 	m := loadReleased(t, map[bool]string{false: plainFile, true: partitionedFile}[o.Partitioned], o)
 	err := createHistory(t.Context(), conn, o)
 	if err == nil {
-		err = apply(t.Context(), conn, o, Step{Migration: m})
+		err = apply(t.Context(), conn, o, m)
 	}
 	if err != nil {
 		t.Fatal(err)

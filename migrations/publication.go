@@ -3,6 +3,7 @@ package migrations
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -48,16 +49,23 @@ func alteration(conn *pgx.Conn, o Options) slot.Alteration {
 	return slot.Alteration{Version: postgres.ServerVersion(conn.PgConn()), Table: o.Table.SQL()}
 }
 
-// lockForRepair takes the locks that a step needs if it adds the table to the publication again.
-func lockForRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) error {
-	if step.Version != publicationVersion || !step.repairs {
+// lockForReuse takes the locks that m needs if it will add the table to an existing publication.
+func lockForReuse(ctx context.Context, conn *pgx.Conn, o Options, m Migration) error {
+	locks := alteration(conn, o).Locks()
+	if m.Version != publicationVersion || len(locks) == 0 {
 		return nil
 	}
 
-	for _, statement := range alteration(conn, o).Locks() {
-		if _, err := conn.Exec(ctx, statement); err != nil {
-			return fmt.Errorf("lock out the writers of %s (repeat the command after a lock timeout): %w", o.Table, err)
-		}
+	var exists bool
+	if err := conn.QueryRow(ctx, "select exists (select from pg_publication where pubname = $1)", o.Publication).Scan(&exists); err != nil {
+		return fmt.Errorf("look up the publication: %w", err)
+	}
+	if !exists {
+		return nil
+	}
+
+	if err := conn.PgConn().Exec(ctx, strings.Join(locks, "; ")).Close(); err != nil {
+		return fmt.Errorf("lock out the writers of %s (repeat the command after a lock timeout): %w", o.Table, err)
 	}
 	return nil
 }

@@ -80,10 +80,21 @@ func TestTableIsAddedWhileAWriterIsOpen(t *testing.T) {
 	expect(t, f, "1 2")
 }
 
-// No lock on the outbox protects a change of the options, so the advice must lead out in another way.
-func TestOptionsChangeWhileAnotherTableIsWritten(t *testing.T) {
+// Each run of the migration that finds the publication empty adds the table to it.
+func TestRecreatedTableIsAddedWhileAWriterIsOpen(t *testing.T) {
 	f := keeping(t, minorRelease(t, "16.8"))
-	f.DB.Exec(t, "CREATE TABLE orders (id int)")
+	f.DB.Exec(t, "ALTER TABLE outbox RENAME TO old; CREATE TABLE outbox (LIKE old INCLUDING ALL); DROP TABLE old")
+	writer := f.DB.Connect(t)
+	mustExec(t, writer, "BEGIN; "+insert(1))
+	fixture.Contains(t, f.Walrelay(t, 1, "migrate", "up"), "repeat the command after a lock timeout")
+
+	mustExec(t, writer, "COMMIT")
+	fixture.Contains(t, f.Walrelay(t, 0, "migrate", "up"), "adds the table again")
+}
+
+// No lock on the outbox protects a change of the options, so the advice must lead out in another way.
+func TestAdviceForAChangeOfTheOptions(t *testing.T) {
+	f := keeping(t, minorRelease(t, "16.8"))
 	r := streaming(t, f)
 
 	alterPublication(t, f, "ALTER PUBLICATION {p} SET (publish = 'insert, truncate')")
