@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,8 +13,11 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// TestNoSessionFailsUnprovoked takes each table through a first start, streaming, a lost slot and a restart. The next
-// session hides a failed one from the other tests.
+// representatives has a table of testdata for each value of RELAY_AFTER_PUBLISH.
+var representatives = []string{"status_column", "insert_and_delete", "append_only"}
+
+// TestNoSessionFailsUnprovoked takes those tables, or all in TABLES_DIR, through a first start, streaming, a lost slot and
+// a restart. The next session hides a failed one from the other tests.
 func TestNoSessionFailsUnprovoked(t *testing.T) {
 	dir, err := Folder()
 	if err != nil {
@@ -27,7 +31,8 @@ func TestNoSessionFailsUnprovoked(t *testing.T) {
 
 	server := harness.Postgres(t)
 	for _, table := range all {
-		if table.Refused != "" {
+		omitted := os.Getenv("TABLES_DIR") == "" && !slices.Contains(representatives, table.Name)
+		if table.Refused != "" || omitted {
 			continue
 		}
 		t.Run(table.Name, func(t *testing.T) {
