@@ -288,7 +288,7 @@ func (t *ownTables) report(found state.OwnTables) {
 	lettersSwapped := swapped && found.DeadLetters != 0 && replaced(t.known.DeadLetters, found.DeadLetters)
 	if stateSwapped || lettersSwapped {
 		src.log.Warn("the database was replaced by another one, as in a restore: events may be redelivered, and only its own dead letters apply",
-			"remedy", "if the old database still exists, run "+src.outbox.Command("slot drop")+" against it (docs/operate/restore.md#restoring-a-backup)")
+			"remedy", "if the old database still has a slot, run "+src.outbox.Command("slot drop")+" against it (docs/operate/restore.md#restoring-a-backup)")
 	}
 
 	switch table := state.For(&src.outbox).SQLName(); {
