@@ -21,6 +21,5 @@ type Carried struct {
 // Hints name the work for which a session has restarted. The next session checks them against the tables, so they are
 // harmless if they are outdated. They are never cleared, or relays that take turns would each find the work and never do it.
 type Hints struct {
-	Missed    []string // ids of pending rows that the stream never delivered
-	Remainder bool     // a background retry has left its last dead letters to the next session
+	Missed []string // ids of pending rows that the stream never delivered
 }

@@ -1,11 +1,9 @@
-package polling
+package retry
 
 import (
 	"context"
 	"fmt"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -21,7 +19,7 @@ const pendingLimit = 30 * time.Second
 
 // backgroundRetry implements delivery.BackgroundRetry on a connection of its own, or that of its pooled table.
 type backgroundRetry struct {
-	source  *Source
+	source  *Retrier
 	info    table.Info
 	schema  deadletter.Schema
 	paused  []string
@@ -39,15 +37,15 @@ type backgroundRetry struct {
 // topic could stay diverted forever.
 //
 // It replaces a background discard, which the session after the retry starts again.
-func (s *Source) startBackgroundRetry(ctx context.Context, conn *delivery.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
-	diversion := &s.Shared.DeadLetters.Diversion
-	remainder := s.Shared.Hints.Remainder
-	s.Shared.Hints.Remainder = false
+func (s *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
+	diversion := &s.shared.DeadLetters.Diversion
+	remainder := s.remainder
+	s.remainder = false
 	if remainder || !diversion.AllowsBackgroundRetry() || rows <= 1 {
 		return false, nil
 	}
 
-	r.fewRows = rows <= s.cfg.BatchRows
+	r.fewRows = rows <= s.batchRows
 	if r.fewRows {
 		fits, err := r.fitsOneBatch(ctx, conn, rows)
 		if err != nil {
@@ -58,7 +56,7 @@ func (s *Source) startBackgroundRetry(ctx context.Context, conn *delivery.Locked
 		}
 	}
 
-	s.Shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
+	s.shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
 		"topics", topicdelay.First(topics), "topic_count", len(topics))
 	diversion.StartBackgroundRetry(r, topics)
 	return true, nil
@@ -81,8 +79,8 @@ func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *delivery.Locke
 func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.RetryHost) (delivery.RetryStatus, error) {
 	err := r.open(abortCtx, host)
 	if err != nil && r.conn == nil && r.fewRows && abortCtx.Err() == nil {
-		r.source.Shared.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
-		r.source.Shared.Hints.Remainder = true
+		r.source.shared.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
+		r.source.remainder = true
 		return delivery.RetryFinished, nil
 	}
 	if err != nil {
@@ -95,18 +93,18 @@ func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.
 	p.AlsoListed = host.Record.Unsettled
 	p.Record.Restore(host.Record)
 
-	before := s.Shared.Settled.Rows
+	before := s.shared.Settled.Rows
 	status, err := r.publishBatch(stopCtx, abortCtx)
 	if err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
 	}
 
-	published := s.Shared.Settled.Rows - before
-	s.Shared.DeadLetters.SetRows(s.Shared.DeadLetters.Rows() - int(published))
+	published := s.shared.Settled.Rows - before
+	s.shared.DeadLetters.SetRows(s.shared.DeadLetters.Rows() - int(published))
 
 	r.published += published
 	if status == delivery.RetryFinished {
-		s.Shared.Hints.Remainder = true
+		s.remainder = true
 		s.logPublished(r.published, r.began)
 	}
 
@@ -124,7 +122,7 @@ func (r *backgroundRetry) open(ctx context.Context, host delivery.RetryHost) err
 	}
 
 	lock := func(ctx context.Context) error { return host.VerifyLock(ctx, conn) }
-	r.conn, err = r.source.borrow(ctx, conn, lock)
+	r.conn, err = r.source.batches.Borrow(ctx, conn, lock)
 	if err != nil {
 		return err
 	}
@@ -187,7 +185,7 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 		return delivery.RetryWaiting
 	}
 
-	r.source.Shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
+	r.source.shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
 		"possible_cause", "another transaction has locked the rows; see pg_stat_activity")
 	return delivery.RetryFinished
 }
@@ -195,7 +193,7 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 // hasPendingOutboxRows reports whether the outbox row of a dead letter in the batch may be pending.
 // The host could read that row after its dead letter is published, and would queue it again.
 func (r *backgroundRetry) hasPendingOutboxRows(ctx context.Context, b *delivery.Batch) (bool, error) {
-	if r.source.afterPublish == checkpoint.Keep && r.source.State().Phase != PhasePolling {
+	if r.source.configured.AfterPublish == checkpoint.Keep && !r.source.polls() {
 		return false, nil // such a stream settles no rows, and never reopens a dead letter
 	}
 
@@ -212,23 +210,4 @@ func (r *backgroundRetry) hasPendingOutboxRows(ctx context.Context, b *delivery.
 	}
 
 	return len(pending) > 0, err
-}
-
-// stepBackgroundRetry advances the background retry of a polling session, if it has one.
-func (s *session) stepBackgroundRetry(stopCtx, abortCtx context.Context) (delivery.RetryStatus, error) {
-	r := s.shared.DeadLetters.Diversion.BackgroundRetry
-	if r == nil || stopCtx.Err() != nil {
-		return delivery.RetryWaiting, nil
-	}
-
-	return r.Step(stopCtx, abortCtx, delivery.RetryHost{
-		Connect: func(ctx context.Context) (*pgx.Conn, error) {
-			if statement.IsShared(s.conn.Conn) {
-				return s.conn.Conn, nil
-			}
-			return postgres.Connect(ctx, s.outbox.Database, 0)
-		},
-		VerifyLock: func(ctx context.Context, _ *pgx.Conn) error { return s.conn.Ping(ctx) },
-		Record:     s.source.record.Current(),
-	})
 }

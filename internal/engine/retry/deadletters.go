@@ -1,4 +1,4 @@
-package polling
+package retry
 
 import (
 	"context"
@@ -17,47 +17,47 @@ import (
 	"walrelay/internal/store/table"
 )
 
-// RetryDeadLetters applies retry and discard requests, publishes the dead letters that they
+// Run applies retry and discard requests, publishes the dead letters that they
 // unblock, and loads the blocked keys. Call it once per session, under the advisory lock, before
 // publishing anything else. lock verifies the advisory lock, and is nil if conn holds it.
 //
 // More than one batch of dead letters is left to the session, which publishes them between its rows.
-func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.Conn, info table.Info, paused []string,
+func (s *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info table.Info, paused []string,
 	lock func(context.Context) error) error {
-	if s.Shared.DeadLetters.Buffer == nil {
+	if s.shared.DeadLetters.Buffer == nil {
 		return s.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
 	}
 
-	s.Shared.DeadLetters.Unblocking = nil
-	s.Shared.DeadLetters.Completed = nil
-	s.Shared.DeadLetters.Omitted = nil
+	s.shared.DeadLetters.Unblocking = nil
+	s.shared.DeadLetters.Completed = nil
+	s.shared.DeadLetters.Omitted = nil
 
-	store := deadletter.For(s.markingOutbox())
+	store := deadletter.For(s.marking)
 	table, why, err := store.ReadSchema(stopCtx, conn, info)
 	if err != nil {
 		return err
 	}
 
-	paused = slices.Concat(paused, s.Shared.DeadLetters.Diversion.Begin(why == "" && s.Shared.HasState()))
+	paused = slices.Concat(paused, s.shared.DeadLetters.Diversion.Begin(why == "" && s.shared.HasState()))
 	if why != "" {
-		s.Shared.DeadLetters.Buffer.Disable(why)
+		s.shared.DeadLetters.Buffer.Disable(why)
 		return s.checkUnused(stopCtx, conn, why)
 	}
 
-	table.Writes.IncludeMarked = s.Shared.Guarantee.SettlesInOrder() && !s.Shared.HasState()
-	if s.Shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
+	table.Writes.IncludeMarked = s.shared.Guarantee.SettlesInOrder() && !s.shared.HasState()
+	if s.shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
 		table.Writes.Open += " and " + writesql.Synchronous
 	}
 
-	s.Shared.DeadLetters.KeyFormat = table.KeyFormat
-	s.Shared.DeadLetters.Buffer.Begin(table.Writes, checkpoint.BlockedKeys{}, nil) // enabled early, so that a rejected retry does not halt the relay
+	s.shared.DeadLetters.KeyFormat = table.KeyFormat
+	s.shared.DeadLetters.Buffer.Begin(table.Writes, checkpoint.BlockedKeys{}, nil) // enabled early, so that a rejected retry does not halt the relay
 
 	if !table.HasRows {
-		s.Shared.DeadLetters.SetRows(0)
+		s.shared.DeadLetters.SetRows(0)
 		return nil
 	}
 
-	locked, err := s.borrow(stopCtx, conn, lock)
+	locked, err := s.batches.Borrow(stopCtx, conn, lock)
 	if err != nil {
 		return fmt.Errorf("retry dead letters: %w", err)
 	}
@@ -70,13 +70,13 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 }
 
 // survey counts the dead letters. Between its ranges, it keeps the advisory lock and gives other pooled tables their turn.
-func (s *Source) survey(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) (deadletter.Survey, error) {
+func (s *Retrier) survey(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) (deadletter.Survey, error) {
 	yielded := time.Now()
-	return deadletter.For(s.markingOutbox()).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
+	return deadletter.For(s.marking).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
 		if time.Since(yielded) < maxSurveyTurn {
 			return nil
 		}
-		if err := s.Shared.Host.Wait(ctx, 0); err != nil {
+		if err := s.shared.Host.Wait(ctx, 0); err != nil {
 			return err
 		}
 		yielded = time.Now()
@@ -87,9 +87,9 @@ func (s *Source) survey(ctx context.Context, locked *delivery.LockedConn, table 
 const maxSurveyTurn = 100 * time.Millisecond
 
 // loadDeadLetters reads what a session must know about the dead letters before it reads rows.
-func (s *Source) loadDeadLetters(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) error {
-	store := deadletter.For(s.markingOutbox())
-	letters := s.Shared.DeadLetters
+func (s *Retrier) loadDeadLetters(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) error {
+	store := deadletter.For(s.marking)
+	letters := s.shared.DeadLetters
 	survey, err := s.survey(ctx, locked, table)
 	if err != nil {
 		return err
@@ -108,28 +108,28 @@ func (s *Source) loadDeadLetters(ctx context.Context, locked *delivery.LockedCon
 	letters.Omitted = []deadletter.Omitted{completed, unblocking}
 
 	var keys checkpoint.BlockedKeys
-	if s.Shared.DeadLetters.Buffer.BlocksKeys() {
+	if s.shared.DeadLetters.Buffer.BlocksKeys() {
 		var unknown int
 		keys, unknown, err = store.BlockedKeys(ctx, locked.Conn, table, survey, letters.Diversion.Topics(), letters.KeyLimit)
 		if err != nil {
 			return err
 		}
 		if unknown > 0 {
-			s.Shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
-				"remedy", "find it with "+s.Outbox.Command("dead-letter list")+", correct the row, then run "+s.Outbox.Command("dead-letter retry"))
+			s.shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
+				"remedy", "find it with "+s.marking.Command("dead-letter list")+", correct the row, then run "+s.marking.Command("dead-letter retry"))
 		}
 	}
 
-	s.Shared.DeadLetters.Buffer.Begin(table.Writes, keys, s.Shared.DeadLetters.CompletedRows())
-	s.Shared.DeadLetters.SetRows(survey.Count(deadletter.OpenRows))
+	s.shared.DeadLetters.Buffer.Begin(table.Writes, keys, s.shared.DeadLetters.CompletedRows())
+	s.shared.DeadLetters.SetRows(survey.Count(deadletter.OpenRows))
 	return nil
 }
 
-// completeDeadLetters marks the dead letters of published outbox rows as published, or their retry would duplicate the events.
+// Complete marks the dead letters of published outbox rows as published, or their retry would duplicate the events.
 // A row stays pending if it was locked when it got its dead letter, and a later session may be able to publish it.
 // Skipping it instead would lose an event that its writer has corrected and sent again.
-func (s *Source) completeDeadLetters(ctx context.Context, conn *pgx.Conn, info table.Info, rows []checkpoint.Pending) error {
-	letters := s.Shared.DeadLetters
+func (s *Retrier) Complete(ctx context.Context, conn *pgx.Conn, info table.Info, rows []checkpoint.Pending) error {
+	letters := s.shared.DeadLetters
 	if len(letters.Unblocking) == 0 {
 		return nil
 	}
@@ -143,26 +143,26 @@ func (s *Source) completeDeadLetters(ctx context.Context, conn *pgx.Conn, info t
 	}
 
 	letters.SetRows(letters.Rows() - len(published))
-	return deadletter.For(s.markingOutbox()).MarkPublished(ctx, conn, info, published)
+	return deadletter.For(s.marking).MarkPublished(ctx, conn, info, published)
 }
 
 // checkUnused refuses to run without the dead-letter table while dead letters wait there.
-func (s *Source) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
-	if s.Shared.Temporary {
+func (s *Retrier) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
+	if s.shared.Temporary {
 		return nil // a temporary table has no dead letters
 	}
 
-	warning, err := deadletter.For(s.markingOutbox()).CheckUnused(ctx, conn, why)
+	warning, err := deadletter.For(s.marking).CheckUnused(ctx, conn, why)
 	if warning != "" && !s.warnedUnreadable {
 		s.warnedUnreadable = true
-		s.Shared.Log.Warn(warning, "remedy", "apply the output of "+s.Outbox.Command("migrate role")+", "+table.RoleNameAdvice)
+		s.shared.Log.Warn(warning, "remedy", "apply the output of "+s.marking.Command("migrate role")+", "+table.RoleNameAdvice)
 	}
 	return err
 }
 
-func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
+func (s *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
 	paused []string) error {
-	store := deadletter.For(s.configuredOutbox())
+	store := deadletter.For(s.configured)
 	conn := locked.Conn
 	survey, err := s.survey(stopCtx, locked, table)
 	if err != nil {
@@ -185,7 +185,7 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, locked *d
 		return err
 	}
 
-	topics, rows, err := store.Publishable(stopCtx, conn, table, survey, s.Shared.DeadLetters.Buffer.BlocksKeys(), paused)
+	topics, rows, err := store.Publishable(stopCtx, conn, table, survey, s.shared.DeadLetters.Buffer.BlocksKeys(), paused)
 	if err != nil {
 		return err
 	}
@@ -200,7 +200,7 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, locked *d
 	}
 
 	if rows == 0 && survey.Count(deadletter.RetryRequests) == 0 {
-		s.Shared.Publisher.Revalidate()
+		s.shared.Publisher.Revalidate()
 		return nil // a retry pass would read all blocked and paused rows in one statement
 	}
 
@@ -208,19 +208,19 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, locked *d
 }
 
 // runRetryPass publishes all publishable dead letters before the session reads rows.
-func (s *Source) runRetryPass(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
+func (s *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
 	survey deadletter.Survey, paused []string) error {
 	r, err := s.newRetryPass(stopCtx, locked, info, table)
 	if err != nil {
 		return err
 	}
 
-	r.publisher.AlsoListed = s.Shared.Carried.Unsettled
+	r.publisher.AlsoListed = s.shared.Carried.Unsettled
 
 	// With RELAY_AFTER_PUBLISH=keep, only polling and a handover settle outbox rows.
-	r.adoptsRows = s.Shared.Guarantee.Transactional() && (s.afterPublish != checkpoint.Keep || locked.VerifyLock == nil || s.Shared.Copying)
+	r.adoptsRows = s.shared.Guarantee.Transactional() && (s.configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || s.shared.Copying)
 	began := time.Now()
-	published := s.Shared.Settled.Rows
+	published := s.shared.Settled.Rows
 
 	filter := delivery.ArrayLiteral(paused)
 	for more := true; more; {
@@ -236,36 +236,36 @@ func (s *Source) runRetryPass(stopCtx, abortCtx context.Context, locked *deliver
 		return err
 	}
 
-	s.logPublished(s.Shared.Settled.Rows-published, began)
+	s.logPublished(s.shared.Settled.Rows-published, began)
 	return nil
 }
 
 // advance publishes the next batch of runRetryPass, and reports whether another may follow.
 func (r *retryPass) advance(stopCtx, abortCtx context.Context, survey deadletter.Survey, paused []byte) (more bool, err error) {
 	s := r.source
-	b, err := s.publishNext(stopCtx, abortCtx, r.publisher, paused)
+	b, err := s.batches.PublishNext(stopCtx, abortCtx, r.publisher, paused)
 	if err := r.finishBatch(abortCtx, err); err != nil {
 		return false, err
 	}
 
 	if b == nil {
-		return deadletter.For(s.markingOutbox()).Postpone(abortCtx, r.publisher.Conn.Conn, r.schema, survey, string(paused))
+		return deadletter.For(s.marking).Postpone(abortCtx, r.publisher.Conn.Conn, r.schema, survey, string(paused))
 	}
-	return true, s.yieldToPause(abortCtx, r.publisher, b)
+	return true, s.batches.YieldToPause(abortCtx, r.publisher, b)
 }
 
-func (s *Source) logPublished(rows uint64, began time.Time) {
+func (s *Retrier) logPublished(rows uint64, began time.Time) {
 	if rows > 0 {
-		s.Shared.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
+		s.shared.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
 	}
 }
 
 // selectDeadLetters selects the dead letters that meet a condition, oldest first.
-func (s *Source) selectDeadLetters(info table.Info, schema *deadletter.Schema, where string) delivery.Query {
-	from := s.Outbox.Table.DeadLetters()
+func (s *Retrier) selectDeadLetters(info table.Info, schema *deadletter.Schema, where string) delivery.Query {
+	from := s.marking.Table.DeadLetters()
 	return delivery.Query{
 		Table: from, Keys: schema.Keys, Order: []string{deadletter.OrderColumn}, Where: where,
 		FingerprintSQL: "to_regclass(" + postgres.Literal(from.SQL()) + ")::oid::text", Fingerprint: strconv.FormatUint(uint64(schema.OID), 10),
-		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(s.Shared.RowLimit),
+		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(s.shared.RowLimit),
 	}
 }

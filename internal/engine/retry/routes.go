@@ -1,4 +1,4 @@
-package polling
+package retry
 
 import (
 	"bytes"
@@ -17,10 +17,10 @@ const minRoutedRows = 1000
 
 // routeDeadLetters passes the waiting dead letters through the router, and stores their topics and keys
 // where these differ. It skips those that this relay has routed before, unless they have changed.
-func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	store := deadletter.For(s.markingOutbox())
+func (s *Retrier) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
+	store := deadletter.For(s.marking)
 	routing := schema.ForRouting()
-	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, s.Shared.Carried.Routed)
+	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, s.shared.Carried.Routed)
 	if err != nil {
 		return err
 	}
@@ -41,13 +41,13 @@ func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn
 		return err
 	}
 
-	s.Shared.Carried.Routed = horizon
+	s.shared.Carried.Routed = horizon
 	return nil
 }
 
 // routeRange routes the dead letters of a range that have changed since a transaction.
-func (s *Source) routeRange(ctx context.Context, reader *delivery.BatchReader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
-	store := deadletter.For(s.markingOutbox())
+func (s *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
+	store := deadletter.For(s.marking)
 	conn := reader.Conn
 	for last := r.First - 1; last < r.Last; {
 		b, err := reader.Read(ctx, fmt.Appendf(nil, "{%d,%d,%d}", last, since, r.Last))
@@ -72,7 +72,7 @@ func (s *Source) routeRange(ctx context.Context, reader *delivery.BatchReader, r
 		if err := store.UpdateRoutes(ctx, conn.Conn, *routing, routes); err != nil {
 			return err
 		}
-		if err := s.Shared.Host.Wait(ctx, 0); err != nil {
+		if err := s.shared.Host.Wait(ctx, 0); err != nil {
 			return err
 		}
 	}
@@ -81,8 +81,8 @@ func (s *Source) routeRange(ctx context.Context, reader *delivery.BatchReader, r
 
 // changedRoutes returns the routes of a batch that differ from the stored ones, and the number of its
 // last dead letter.
-func (s *Source) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (routes []deadletter.Route, last int64, err error) {
-	letters := s.Shared.DeadLetters
+func (s *Retrier) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (routes []deadletter.Route, last int64, err error) {
+	letters := s.shared.DeadLetters
 	moved := 0
 	for i := range b.Len() {
 		ev, fault, err := b.Event(i)
@@ -97,7 +97,7 @@ func (s *Source) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (r
 
 		last = stored.Letter
 		now := deadletter.Route{Letter: last, Topic: letters.Topic(ev), Key: bytes.Clone(letters.Key(ev)), KeyUnknown: ev.KeyUnread}
-		if !s.Outbox.Shard.Whole() { // the stored key determines the shard, and stays
+		if !s.marking.Shard.Whole() { // the stored key determines the shard, and stays
 			if now.Key != nil && !now.SameKey(stored) {
 				moved++
 			}
@@ -112,7 +112,7 @@ func (s *Source) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (r
 	}
 
 	if moved > 0 {
-		s.Shared.Log.Warn("the record keys of dead letters have changed, but they stay in their shard: newer events with their new keys can overtake them",
+		s.shared.Log.Warn("the record keys of dead letters have changed, but they stay in their shard: newer events with their new keys can overtake them",
 			"rows", moved)
 	}
 

@@ -1,4 +1,4 @@
-package polling
+package retry
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 // discard applies discard requests, one range at a time. As a delivery.BackgroundRetry, it does that while the session reads rows.
 // It need not divert a topic, because the session keeps the keys blocked, and the next one publishes the rows that waited.
 type discard struct {
-	source *Source
+	source *Retrier
 	info   table.Info
 	schema deadletter.Schema
 
@@ -29,8 +29,8 @@ type discard struct {
 
 // applyDiscards applies the discard requests, or leaves many of them to the session. It does not do the latter if their keys
 // could keep the session from starting.
-func (s *Source) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	letters := s.Shared.DeadLetters
+func (s *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
+	letters := s.shared.DeadLetters
 	d := &discard{source: s, info: info, schema: schema, ranges: survey.With(deadletter.DiscardRequests)}
 	rows := survey.Count(deadletter.DiscardRequests)
 	if rows == 0 {
@@ -39,7 +39,7 @@ func (s *Source) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.I
 
 	keysFit := !letters.Buffer.BlocksKeys() || survey.Count(deadletter.OpenRows) <= int(letters.KeyLimit)
 	if rows > deadletter.RangeRows && keysFit && letters.Diversion.AllowsBackgroundRetry() {
-		s.Shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
+		s.shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
 		letters.Diversion.StartBackgroundRetry(d, nil)
 		return nil
 	}
@@ -49,8 +49,8 @@ func (s *Source) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.I
 }
 
 func (d *discard) apply(ctx context.Context, conn *pgx.Conn, r deadletter.Range) error {
-	store := deadletter.For(d.source.configuredOutbox())
-	if d.source.afterPublish == checkpoint.Mark {
+	store := deadletter.For(d.source.configured)
+	if d.source.configured.AfterPublish == checkpoint.Mark {
 		if err := d.removeOutboxRows(ctx, store, conn, r); err != nil {
 			return err
 		}
@@ -81,7 +81,7 @@ func (d *discard) removeOutboxRows(ctx context.Context, store deadletter.Store, 
 		if !d.info.HasPublishedAt {
 			fix += "; then delete the rows, because they look published"
 		}
-		s.Shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", fix)
+		s.shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", fix)
 	}
 	return store.MarkDiscardedRows(ctx, conn, d.info, d.schema, r)
 }
@@ -105,7 +105,7 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.RetryHost) (_ 
 		return 0, fmt.Errorf("discard dead letters: %w", err)
 	}
 
-	letters := d.source.Shared.DeadLetters
+	letters := d.source.shared.DeadLetters
 	before := d.rows
 	if err := d.apply(abortCtx, d.conn, d.ranges[0]); err != nil {
 		return 0, err
@@ -117,7 +117,7 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.RetryHost) (_ 
 
 func (d *discard) Close() {
 	if d.rows > 0 {
-		d.source.Shared.Log.Warn("discarded dead letters on request: they will not be published", "rows", d.rows)
+		d.source.shared.Log.Warn("discarded dead letters on request: they will not be published", "rows", d.rows)
 		d.rows = 0
 	}
 	if d.conn != nil && !statement.IsShared(d.conn) {

@@ -1,4 +1,4 @@
-package polling
+package retry
 
 import (
 	"context"
@@ -14,8 +14,8 @@ const purgeRetryDelay = time.Hour
 
 // purge deletes expired dead letters. Unlike the other steps of a session's start, it protects neither delivery nor
 // order, so its failure is only logged. It returns an error if the session cannot continue.
-func (s *Source) purge(ctx context.Context, locked *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	store := deadletter.For(s.configuredOutbox())
+func (s *Retrier) purge(ctx context.Context, locked *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
+	store := deadletter.For(s.configured)
 	return survey.Each(ctx, survey.With(deadletter.ExpiredRows), func(r deadletter.Range) error {
 		if time.Now().Before(s.nextPurge) {
 			return nil
@@ -26,7 +26,7 @@ func (s *Source) purge(ctx context.Context, locked *delivery.LockedConn, info ta
 		}
 
 		s.nextPurge = time.Now().Add(purgeRetryDelay)
-		s.Shared.Log.Warn("completed dead letters could not be deleted: publishing continues", "error", err, "retry_after", purgeRetryDelay)
+		s.shared.Log.Warn("completed dead letters could not be deleted: publishing continues", "error", err, "retry_after", purgeRetryDelay)
 		return locked.Ping(ctx)
 	})
 }

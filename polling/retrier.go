@@ -1,0 +1,69 @@
+package polling
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/retry"
+	"walrelay/internal/store/table"
+)
+
+// RetryDeadLetters applies retry and discard requests, publishes the dead letters that they
+// unblock, and loads the blocked keys. Call it once per session, under the advisory lock, before
+// publishing anything else. lock verifies the advisory lock, and is nil if conn holds it.
+//
+// More than one batch of dead letters is left to the session, which publishes them between its rows.
+func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.Conn, info table.Info, paused []string,
+	lock func(context.Context) error) error {
+	return s.retrier.Run(stopCtx, abortCtx, conn, info, paused, lock)
+}
+
+func (s *Source) newRetrier() *retry.Retrier {
+	return retry.New(retry.Options{
+		Shared:     s.Shared,
+		Batches:    retryBatches{s},
+		BatchRows:  s.cfg.BatchRows,
+		Polls:      func() bool { return s.State().Phase == PhasePolling },
+		Record:     &s.record,
+		Configured: s.configuredOutbox(),
+		Marking:    s.markingOutbox(),
+	})
+}
+
+// retryBatches implements retry.Batches without adding exports to Source.
+type retryBatches struct{ source *Source }
+
+func (r retryBatches) Borrow(ctx context.Context, conn *pgx.Conn, lock func(context.Context) error) (*delivery.LockedConn, error) {
+	return r.source.borrow(ctx, conn, lock)
+}
+
+func (r retryBatches) PublishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (*delivery.Batch, error) {
+	return r.source.publishNext(stopCtx, abortCtx, p, filter)
+}
+
+func (r retryBatches) YieldToPause(ctx context.Context, p *delivery.BatchPublisher, b *delivery.Batch) error {
+	return r.source.yieldToPause(ctx, p, b)
+}
+
+// stepBackgroundRetry advances the background retry of a polling session, if it has one.
+func (s *session) stepBackgroundRetry(stopCtx, abortCtx context.Context) (delivery.RetryStatus, error) {
+	r := s.shared.DeadLetters.Diversion.BackgroundRetry
+	if r == nil || stopCtx.Err() != nil {
+		return delivery.RetryWaiting, nil
+	}
+
+	return r.Step(stopCtx, abortCtx, delivery.RetryHost{
+		Connect: func(ctx context.Context) (*pgx.Conn, error) {
+			if statement.IsShared(s.conn.Conn) {
+				return s.conn.Conn, nil
+			}
+			return postgres.Connect(ctx, s.outbox.Database, 0)
+		},
+		VerifyLock: func(ctx context.Context, _ *pgx.Conn) error { return s.conn.Ping(ctx) },
+		Record:     s.source.record.Current(),
+	})
+}
