@@ -92,7 +92,7 @@ func (su *startup) readFormerDeadLetters(ctx context.Context) error {
 	if letters.Buffer != nil || su.shared.Temporary {
 		return nil
 	}
-	letters.SetFormer(checkpoint.DeadLetterColumns{}, nil)
+	letters.ClearFormer()
 	readable, err := store.MayHaveReadableRows(ctx, su.sql)
 	if err != nil {
 		return err
@@ -117,8 +117,7 @@ func (su *startup) readFormerDeadLetters(ctx context.Context) error {
 
 	letters.ReserveMemory(0, survey.Remembered())
 	completed, omitted, err := store.Completed(ctx, su.sql, *schema, survey)
-	letters.Omitted = []deadletter.Omitted{omitted}
-	letters.SetFormer(schema.Writes, completed)
+	letters.SetFormer(schema.Writes, delivery.Known{Completed: completed, Omitted: []deadletter.Omitted{omitted}})
 	return err
 }
 

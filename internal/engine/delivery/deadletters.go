@@ -30,20 +30,12 @@ type DeadLetters struct {
 	Buffer    *checkpoint.DeadLetterBuffer
 	Diversion Diversion
 	Program   table.Program
-	KeyLimit  deadletter.KeyLimit  // constant
-	Memory    MemoryCounter        // may be nil
-	KeyFormat deadletter.KeyFormat // that of the session's dead-letter table
+	KeyLimit  deadletter.KeyLimit // constant
+	Memory    MemoryCounter       // may be nil
 
-	// Unblocking holds the rows whose dead letters were open when the session began, but block no key.
-	Unblocking map[checkpoint.Row]outbox.Position
+	known Known
 
-	// Completed holds the rows whose dead letters were published or discarded when the session began.
-	Completed map[checkpoint.Row]deadletter.Origin
-
-	// Omitted shows what did not fit into Unblocking and Completed.
-	Omitted []deadletter.Omitted
-
-	// former stands in for Buffer in a relay that halts, and knows only Completed. See SetFormer.
+	// former stands in for Buffer in a relay that halts, and knows only the completed dead letters. See SetFormer.
 	former *checkpoint.DeadLetterBuffer
 
 	// Discarded, if set, counts the unpublishable rows that got no dead letter because they were marked.
@@ -90,7 +82,7 @@ func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkp
 func (d *DeadLetters) Topic(ev *outbox.Event) string { return d.router.Known(ev) }
 
 // Key returns the record key of an event as the dead-letter table stores it.
-func (d *DeadLetters) Key(ev *outbox.Event) []byte { return d.KeyFormat.Stored(d.router.Key(ev)) }
+func (d *DeadLetters) Key(ev *outbox.Event) []byte { return d.known.KeyFormat.Stored(d.router.Key(ev)) }
 
 // Reject dead-letters a row that failed with err. If that is not possible, it returns the error
 // with which the relay must halt. ev may be incomplete.
@@ -127,30 +119,14 @@ func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 // Covers reports whether a streamed row was dead-lettered before, so that the stream must not publish it.
 // It may miss a row that blocks its key, which BlockReason finds.
 func (d *DeadLetters) Covers(row checkpoint.Row, at outbox.Position, committed time.Time) bool {
-	if len(d.Unblocking) > 0 && d.Unblocking[row.WithOrigin(0, 0)] == (outbox.Position{LSN: at.LSN, Ordinal: at.Ordinal}) {
+	if len(d.known.Unblocking) > 0 && d.known.Unblocking[row.WithOrigin(0, 0)] == (outbox.Position{LSN: at.LSN, Ordinal: at.Ordinal}) {
 		return true
 	}
 
-	if origin, done := d.Completed[row.WithOrigin(0, 0)]; done && origin.Precedes(at.LSN, committed) {
+	if origin, done := d.known.Completed[row.WithOrigin(0, 0)]; done && origin.Precedes(at.LSN, committed) {
 		return false // the writer has sent the event again, for example after correcting it
 	}
 	return cmp.Or(d.Buffer, d.former).DoneAt(row, at)
-}
-
-// CompletedRows returns the keys of Completed, for DeadLetterBuffer.Begin.
-func (d *DeadLetters) CompletedRows() map[checkpoint.Row]struct{} {
-	rows := make(map[checkpoint.Row]struct{}, len(d.Completed))
-	for row := range d.Completed {
-		rows[row] = struct{}{}
-	}
-	return rows
-}
-
-// SetFormer makes Covers report the completed dead letters in a relay that has no Buffer, because it halts.
-func (d *DeadLetters) SetFormer(columns checkpoint.DeadLetterColumns, completed map[checkpoint.Row]deadletter.Origin) {
-	d.Completed = completed
-	d.former = checkpoint.NewDeadLetterBuffer(false)
-	d.former.Begin(columns, checkpoint.BlockedKeys{}, d.CompletedRows())
 }
 
 // AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic or the
@@ -209,7 +185,7 @@ func (d *DeadLetters) Rows() int { return int(d.count.Load()) }
 
 func (d *DeadLetters) onResize() {
 	keys, _ := d.Buffer.Counts()
-	d.ReserveMemory(keys, len(d.Completed)+len(d.Unblocking))
+	d.ReserveMemory(keys, len(d.known.Completed)+len(d.known.Unblocking))
 	d.warnIfGrowing(keys)
 }
 
@@ -239,7 +215,7 @@ func (d *DeadLetters) warnIfGrowing(keys int) {
 
 // WarnIfOmitted logs if a stream that starts at an LSN can deliver dead-lettered rows that Covers does not know.
 func (d *DeadLetters) WarnIfOmitted(confirmed pglogrepl.LSN) {
-	if slices.ContainsFunc(d.Omitted, func(o deadletter.Omitted) bool { return o.Replayable(confirmed, d.Diversion.Replays) }) {
+	if slices.ContainsFunc(d.known.Omitted, func(o deadletter.Omitted) bool { return o.Replayable(confirmed, d.Diversion.Replays) }) {
 		d.log.Warn("the slot can replay more dead-lettered events than the relay remembers: older ones may be published, even if they were retried or discarded",
 			"limit", deadletter.MaxRemembered, "lsn", confirmed.String())
 	}

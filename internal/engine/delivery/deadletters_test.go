@@ -95,7 +95,7 @@ func TestWarningAboutForgottenDeadLetters(t *testing.T) {
 	for confirmed, warns := range map[pglogrepl.LSN]bool{100: true, 101: false} {
 		var log strings.Builder
 		h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), nil, oneTopic{})
-		h.Omitted = []deadletter.Omitted{{}, {Commit: 100}}
+		h.known.Omitted = []deadletter.Omitted{{}, {Commit: 100}}
 		h.WarnIfOmitted(confirmed)
 		if strings.Contains(log.String(), "than the relay remembers") != warns {
 			t.Errorf("with the slot at %d, want a warning (%t), got %q", confirmed, warns, &log)

@@ -19,7 +19,7 @@ const pendingLimit = 30 * time.Second
 
 // backgroundRetry implements delivery.BackgroundRetry on a connection of its own, or that of its pooled table.
 type backgroundRetry struct {
-	source  *Retrier
+	retrier *Retrier
 	info    table.Info
 	schema  deadletter.Schema
 	paused  []string
@@ -37,15 +37,15 @@ type backgroundRetry struct {
 // topic could stay diverted forever.
 //
 // It replaces a background discard, which the session after the retry starts again.
-func (s *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
-	diversion := &s.shared.DeadLetters.Diversion
-	remainder := s.remainder
-	s.remainder = false
+func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
+	diversion := &rt.shared.DeadLetters.Diversion
+	remainder := rt.remainder
+	rt.remainder = false
 	if remainder || !diversion.AllowsBackgroundRetry() || rows <= 1 {
 		return false, nil
 	}
 
-	r.fewRows = rows <= s.batchRows
+	r.fewRows = rows <= rt.batchRows
 	if r.fewRows {
 		fits, err := r.fitsOneBatch(ctx, conn, rows)
 		if err != nil {
@@ -56,7 +56,7 @@ func (s *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.Locke
 		}
 	}
 
-	s.shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
+	rt.shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
 		"topics", topicdelay.First(topics), "topic_count", len(topics))
 	diversion.StartBackgroundRetry(r, topics)
 	return true, nil
@@ -64,7 +64,7 @@ func (s *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.Locke
 
 // fitsOneBatch reads the first batch, because the stored size of compressed rows says little about their text.
 func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *delivery.LockedConn, rows int) (bool, error) {
-	reader, err := delivery.NewBatchReader(ctx, conn, r.source.selectPublishable(r.info, r.schema))
+	reader, err := delivery.NewBatchReader(ctx, conn, r.retrier.selectPublishable(r.info, r.schema))
 	if err != nil {
 		return false, err
 	}
@@ -79,33 +79,33 @@ func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *delivery.Locke
 func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.RetryHost) (delivery.RetryStatus, error) {
 	err := r.open(abortCtx, host)
 	if err != nil && r.conn == nil && r.fewRows && abortCtx.Err() == nil {
-		r.source.shared.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
-		r.source.remainder = true
+		r.retrier.shared.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
+		r.retrier.remainder = true
 		return delivery.RetryFinished, nil
 	}
 	if err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
 	}
 
-	s := r.source
+	rt := r.retrier
 	p := r.pass.publisher
 	p.Record = new(delivery.BatchRecord)
 	p.AlsoListed = host.Record.Unsettled
 	p.Record.Restore(host.Record)
 
-	before := s.shared.Settled.Rows
+	before := rt.shared.Settled.Rows
 	status, err := r.publishBatch(stopCtx, abortCtx)
 	if err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
 	}
 
-	published := s.shared.Settled.Rows - before
-	s.shared.DeadLetters.SetRows(s.shared.DeadLetters.Rows() - int(published))
+	published := rt.shared.Settled.Rows - before
+	rt.shared.DeadLetters.SetRows(rt.shared.DeadLetters.Rows() - int(published))
 
 	r.published += published
 	if status == delivery.RetryFinished {
-		s.remainder = true
-		s.logPublished(r.published, r.began)
+		rt.remainder = true
+		rt.logPublished(r.published, r.began)
 	}
 
 	return status, nil
@@ -122,12 +122,12 @@ func (r *backgroundRetry) open(ctx context.Context, host delivery.RetryHost) err
 	}
 
 	lock := func(ctx context.Context) error { return host.VerifyLock(ctx, conn) }
-	r.conn, err = r.source.batches.Borrow(ctx, conn, lock)
+	r.conn, err = r.retrier.batches.Borrow(ctx, conn, lock)
 	if err != nil {
 		return err
 	}
 
-	r.pass, err = r.source.newRetryPass(ctx, r.conn, r.info, r.schema)
+	r.pass, err = r.retrier.newRetryPass(ctx, r.conn, r.info, r.schema)
 	return err
 }
 
@@ -185,7 +185,7 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 		return delivery.RetryWaiting
 	}
 
-	r.source.shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
+	r.retrier.shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
 		"possible_cause", "another transaction has locked the rows; see pg_stat_activity")
 	return delivery.RetryFinished
 }
@@ -193,7 +193,7 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 // hasPendingOutboxRows reports whether the outbox row of a dead letter in the batch may be pending.
 // The host could read that row after its dead letter is published, and would queue it again.
 func (r *backgroundRetry) hasPendingOutboxRows(ctx context.Context, b *delivery.Batch) (bool, error) {
-	if r.source.configured.AfterPublish == checkpoint.Keep && !r.source.polls() {
+	if r.retrier.configured.AfterPublish == checkpoint.Keep && !r.retrier.polls() {
 		return false, nil // such a stream settles no rows, and never reopens a dead letter
 	}
 

@@ -22,61 +22,59 @@ import (
 // publishing anything else. lock verifies the advisory lock, and is nil if conn holds it.
 //
 // More than one batch of dead letters is left to the session, which publishes them between its rows.
-func (s *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info table.Info, paused []string,
+func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info table.Info, paused []string,
 	lock func(context.Context) error) error {
-	if s.shared.DeadLetters.Buffer == nil {
-		return s.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
+	if rt.shared.DeadLetters.Buffer == nil {
+		return rt.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
 	}
 
-	s.shared.DeadLetters.Unblocking = nil
-	s.shared.DeadLetters.Completed = nil
-	s.shared.DeadLetters.Omitted = nil
+	rt.shared.DeadLetters.Forget()
 
-	store := deadletter.For(s.marking)
+	store := deadletter.For(rt.marking)
 	table, why, err := store.ReadSchema(stopCtx, conn, info)
 	if err != nil {
 		return err
 	}
 
-	paused = slices.Concat(paused, s.shared.DeadLetters.Diversion.Begin(why == "" && s.shared.HasState()))
+	paused = slices.Concat(paused, rt.shared.DeadLetters.Diversion.Begin(why == "" && rt.shared.HasState()))
 	if why != "" {
-		s.shared.DeadLetters.Buffer.Disable(why)
-		return s.checkUnused(stopCtx, conn, why)
+		rt.shared.DeadLetters.Buffer.Disable(why)
+		return rt.checkUnused(stopCtx, conn, why)
 	}
 
-	table.Writes.IncludeMarked = s.shared.Guarantee.SettlesInOrder() && !s.shared.HasState()
-	if s.shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
+	table.Writes.IncludeMarked = rt.shared.Guarantee.SettlesInOrder() && !rt.shared.HasState()
+	if rt.shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
 		table.Writes.Open += " and " + writesql.Synchronous
 	}
 
-	s.shared.DeadLetters.KeyFormat = table.KeyFormat
-	s.shared.DeadLetters.Buffer.Begin(table.Writes, checkpoint.BlockedKeys{}, nil) // enabled early, so that a rejected retry does not halt the relay
+	// The buffer is enabled early, so that a rejected retry does not halt the relay.
+	rt.shared.DeadLetters.Load(table.Writes, checkpoint.BlockedKeys{}, delivery.Known{KeyFormat: table.KeyFormat})
 
 	if !table.HasRows {
-		s.shared.DeadLetters.SetRows(0)
+		rt.shared.DeadLetters.SetRows(0)
 		return nil
 	}
 
-	locked, err := s.batches.Borrow(stopCtx, conn, lock)
+	locked, err := rt.batches.Borrow(stopCtx, conn, lock)
 	if err != nil {
 		return fmt.Errorf("retry dead letters: %w", err)
 	}
 
-	if err := s.publishDeadLetters(stopCtx, abortCtx, locked, info, table, paused); err != nil {
+	if err := rt.publishDeadLetters(stopCtx, abortCtx, locked, info, table, paused); err != nil {
 		return fmt.Errorf("retry dead letters: %w", err)
 	}
 
-	return s.loadDeadLetters(stopCtx, locked, table)
+	return rt.loadDeadLetters(stopCtx, locked, table)
 }
 
 // survey counts the dead letters. Between its ranges, it keeps the advisory lock and gives other pooled tables their turn.
-func (s *Retrier) survey(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) (deadletter.Survey, error) {
+func (rt *Retrier) survey(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) (deadletter.Survey, error) {
 	yielded := time.Now()
-	return deadletter.For(s.marking).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
+	return deadletter.For(rt.marking).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
 		if time.Since(yielded) < maxSurveyTurn {
 			return nil
 		}
-		if err := s.shared.Host.Wait(ctx, 0); err != nil {
+		if err := rt.shared.Host.Wait(ctx, 0); err != nil {
 			return err
 		}
 		yielded = time.Now()
@@ -87,92 +85,86 @@ func (s *Retrier) survey(ctx context.Context, locked *delivery.LockedConn, table
 const maxSurveyTurn = 100 * time.Millisecond
 
 // loadDeadLetters reads what a session must know about the dead letters before it reads rows.
-func (s *Retrier) loadDeadLetters(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) error {
-	store := deadletter.For(s.marking)
-	letters := s.shared.DeadLetters
-	survey, err := s.survey(ctx, locked, table)
+func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) error {
+	store := deadletter.For(rt.marking)
+	letters := rt.shared.DeadLetters
+	survey, err := rt.survey(ctx, locked, table)
 	if err != nil {
 		return err
 	}
 	letters.ReserveMemory(min(survey.Count(deadletter.OpenRows), int(letters.KeyLimit)), survey.Remembered()) // SetRows corrects the estimate
 
+	known := delivery.Known{KeyFormat: table.KeyFormat}
 	var completed, unblocking deadletter.Omitted
-	letters.Completed, completed, err = store.Completed(ctx, locked.Conn, table, survey)
+	known.Completed, completed, err = store.Completed(ctx, locked.Conn, table, survey)
 	if err != nil {
 		return err
 	}
-	letters.Unblocking, unblocking, err = store.Unblocking(ctx, locked.Conn, table, survey, letters.Buffer.BlocksKeys())
+	known.Unblocking, unblocking, err = store.Unblocking(ctx, locked.Conn, table, survey, letters.Buffer.BlocksKeys())
 	if err != nil {
 		return err
 	}
-	letters.Omitted = []deadletter.Omitted{completed, unblocking}
+	known.Omitted = []deadletter.Omitted{completed, unblocking}
 
 	var keys checkpoint.BlockedKeys
-	if s.shared.DeadLetters.Buffer.BlocksKeys() {
+	if letters.Buffer.BlocksKeys() {
 		var unknown int
 		keys, unknown, err = store.BlockedKeys(ctx, locked.Conn, table, survey, letters.Diversion.Topics(), letters.KeyLimit)
 		if err != nil {
 			return err
 		}
 		if unknown > 0 {
-			s.shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
-				"remedy", "find it with "+s.marking.Command("dead-letter list")+", correct the row, then run "+s.marking.Command("dead-letter retry"))
+			rt.shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
+				"remedy", "find it with "+rt.marking.Command("dead-letter list")+", correct the row, then run "+rt.marking.Command("dead-letter retry"))
 		}
 	}
 
-	s.shared.DeadLetters.Buffer.Begin(table.Writes, keys, s.shared.DeadLetters.CompletedRows())
-	s.shared.DeadLetters.SetRows(survey.Count(deadletter.OpenRows))
+	letters.Load(table.Writes, keys, known)
+	letters.SetRows(survey.Count(deadletter.OpenRows))
 	return nil
 }
 
 // Complete marks the dead letters of published outbox rows as published, or their retry would duplicate the events.
 // A row stays pending if it was locked when it got its dead letter, and a later session may be able to publish it.
 // Skipping it instead would lose an event that its writer has corrected and sent again.
-func (s *Retrier) Complete(ctx context.Context, conn *pgx.Conn, info table.Info, rows []checkpoint.Pending) error {
-	letters := s.shared.DeadLetters
-	if len(letters.Unblocking) == 0 {
+func (rt *Retrier) Complete(ctx context.Context, conn *pgx.Conn, info table.Info, rows []checkpoint.Pending) error {
+	letters := rt.shared.DeadLetters
+	if !letters.HasUnblocking() {
 		return nil
 	}
 
-	var published []checkpoint.Pending
-	for _, p := range rows {
-		if _, waits := letters.Unblocking[p.Row.WithOrigin(0, 0)]; waits && !p.Parked {
-			published = append(published, p)
-			delete(letters.Unblocking, p.Row.WithOrigin(0, 0))
-		}
-	}
-
+	published := letters.TakeUnblocking(rows)
 	letters.SetRows(letters.Rows() - len(published))
-	return deadletter.For(s.marking).MarkPublished(ctx, conn, info, published)
+	return deadletter.For(rt.marking).MarkPublished(ctx, conn, info, published)
 }
 
 // checkUnused refuses to run without the dead-letter table while dead letters wait there.
-func (s *Retrier) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
-	if s.shared.Temporary {
+func (rt *Retrier) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
+	if rt.shared.Temporary {
 		return nil // a temporary table has no dead letters
 	}
 
-	warning, err := deadletter.For(s.marking).CheckUnused(ctx, conn, why)
-	if warning != "" && !s.warnedUnreadable {
-		s.warnedUnreadable = true
-		s.shared.Log.Warn(warning, "remedy", "apply the output of "+s.marking.Command("migrate role")+", "+table.RoleNameAdvice)
+	warning, err := deadletter.For(rt.marking).CheckUnused(ctx, conn, why)
+	if warning != "" && !rt.warnedUnreadable {
+		rt.warnedUnreadable = true
+		rt.shared.Log.Warn(warning, "remedy", "apply the output of "+rt.marking.Command("migrate role")+", "+table.RoleNameAdvice)
 	}
 	return err
 }
 
-func (s *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
+func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
 	paused []string) error {
-	store := deadletter.For(s.configured)
+	store := deadletter.For(rt.configured)
 	conn := locked.Conn
-	survey, err := s.survey(stopCtx, locked, table)
+	survey, err := rt.survey(stopCtx, locked, table)
 	if err != nil {
 		return err
 	}
 
-	if err := s.purge(stopCtx, locked, info, table, survey); err != nil {
+	if err := rt.purge(stopCtx, locked, info, table, survey); err != nil {
 		return err
 	}
-	if err := s.applyDiscards(stopCtx, conn, info, table, survey); err != nil {
+	if err := rt.applyDiscards(stopCtx, conn, info, table, survey); err != nil {
 		return err
 	}
 	if err := store.RepairAfterMove(stopCtx, conn, info, survey); err != nil {
@@ -181,17 +173,17 @@ func (s *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *
 	if err := store.UpgradeMessages(stopCtx, conn, table, survey); err != nil {
 		return err
 	}
-	if err := s.routeDeadLetters(stopCtx, locked, info, table, survey); err != nil {
+	if err := rt.routeDeadLetters(stopCtx, locked, info, table, survey); err != nil {
 		return err
 	}
 
-	topics, rows, err := store.Publishable(stopCtx, conn, table, survey, s.shared.DeadLetters.Buffer.BlocksKeys(), paused)
+	topics, rows, err := store.Publishable(stopCtx, conn, table, survey, rt.shared.DeadLetters.Buffer.BlocksKeys(), paused)
 	if err != nil {
 		return err
 	}
 
-	background := &backgroundRetry{source: s, info: info, schema: table, paused: paused, began: time.Now()}
-	started, err := s.startBackgroundRetry(abortCtx, locked, background, topics, rows)
+	background := &backgroundRetry{retrier: rt, info: info, schema: table, paused: paused, began: time.Now()}
+	started, err := rt.startBackgroundRetry(abortCtx, locked, background, topics, rows)
 	if err != nil {
 		return err
 	}
@@ -200,27 +192,27 @@ func (s *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *
 	}
 
 	if rows == 0 && survey.Count(deadletter.RetryRequests) == 0 {
-		s.shared.Publisher.Revalidate()
+		rt.shared.Publisher.Revalidate()
 		return nil // a retry pass would read all blocked and paused rows in one statement
 	}
 
-	return s.runRetryPass(stopCtx, abortCtx, locked, info, table, survey, paused)
+	return rt.runRetryPass(stopCtx, abortCtx, locked, info, table, survey, paused)
 }
 
 // runRetryPass publishes all publishable dead letters before the session reads rows.
-func (s *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
+func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
 	survey deadletter.Survey, paused []string) error {
-	r, err := s.newRetryPass(stopCtx, locked, info, table)
+	r, err := rt.newRetryPass(stopCtx, locked, info, table)
 	if err != nil {
 		return err
 	}
 
-	r.publisher.AlsoListed = s.shared.Carried.Unsettled
+	r.publisher.AlsoListed = rt.shared.Carried.Unsettled
 
 	// With RELAY_AFTER_PUBLISH=keep, only polling and a handover settle outbox rows.
-	r.adoptsRows = s.shared.Guarantee.Transactional() && (s.configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || s.shared.Copying)
+	r.adoptsRows = rt.shared.Guarantee.Transactional() && (rt.configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || rt.shared.Copying)
 	began := time.Now()
-	published := s.shared.Settled.Rows
+	published := rt.shared.Settled.Rows
 
 	filter := delivery.ArrayLiteral(paused)
 	for more := true; more; {
@@ -236,36 +228,36 @@ func (s *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *delive
 		return err
 	}
 
-	s.logPublished(s.shared.Settled.Rows-published, began)
+	rt.logPublished(rt.shared.Settled.Rows-published, began)
 	return nil
 }
 
 // advance publishes the next batch of runRetryPass, and reports whether another may follow.
 func (r *retryPass) advance(stopCtx, abortCtx context.Context, survey deadletter.Survey, paused []byte) (more bool, err error) {
-	s := r.source
-	b, err := s.batches.PublishNext(stopCtx, abortCtx, r.publisher, paused)
+	rt := r.retrier
+	b, err := rt.batches.PublishNext(stopCtx, abortCtx, r.publisher, paused)
 	if err := r.finishBatch(abortCtx, err); err != nil {
 		return false, err
 	}
 
 	if b == nil {
-		return deadletter.For(s.marking).Postpone(abortCtx, r.publisher.Conn.Conn, r.schema, survey, string(paused))
+		return deadletter.For(rt.marking).Postpone(abortCtx, r.publisher.Conn.Conn, r.schema, survey, string(paused))
 	}
-	return true, s.batches.YieldToPause(abortCtx, r.publisher, b)
+	return true, rt.batches.YieldToPause(abortCtx, r.publisher, b)
 }
 
-func (s *Retrier) logPublished(rows uint64, began time.Time) {
+func (rt *Retrier) logPublished(rows uint64, began time.Time) {
 	if rows > 0 {
-		s.shared.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
+		rt.shared.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
 	}
 }
 
 // selectDeadLetters selects the dead letters that meet a condition, oldest first.
-func (s *Retrier) selectDeadLetters(info table.Info, schema *deadletter.Schema, where string) delivery.Query {
-	from := s.marking.Table.DeadLetters()
+func (rt *Retrier) selectDeadLetters(info table.Info, schema *deadletter.Schema, where string) delivery.Query {
+	from := rt.marking.Table.DeadLetters()
 	return delivery.Query{
 		Table: from, Keys: schema.Keys, Order: []string{deadletter.OrderColumn}, Where: where,
 		FingerprintSQL: "to_regclass(" + postgres.Literal(from.SQL()) + ")::oid::text", Fingerprint: strconv.FormatUint(uint64(schema.OID), 10),
-		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(s.shared.RowLimit),
+		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(rt.shared.RowLimit),
 	}
 }

@@ -18,9 +18,9 @@ import (
 // discard applies discard requests, one range at a time. As a delivery.BackgroundRetry, it does that while the session reads rows.
 // It need not divert a topic, because the session keeps the keys blocked, and the next one publishes the rows that waited.
 type discard struct {
-	source *Retrier
-	info   table.Info
-	schema deadletter.Schema
+	retrier *Retrier
+	info    table.Info
+	schema  deadletter.Schema
 
 	ranges []deadletter.Range // that remain for Step
 	conn   *pgx.Conn          // nil before the first step
@@ -29,17 +29,17 @@ type discard struct {
 
 // applyDiscards applies the discard requests, or leaves many of them to the session. It does not do the latter if their keys
 // could keep the session from starting.
-func (s *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	letters := s.shared.DeadLetters
-	d := &discard{source: s, info: info, schema: schema, ranges: survey.With(deadletter.DiscardRequests)}
+func (rt *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
+	letters := rt.shared.DeadLetters
+	d := &discard{retrier: rt, info: info, schema: schema, ranges: survey.With(deadletter.DiscardRequests)}
 	rows := survey.Count(deadletter.DiscardRequests)
 	if rows == 0 {
-		s.slowDiscard = false // another leader may have finished it
+		rt.slowDiscard = false // another leader may have finished it
 	}
 
 	keysFit := !letters.Buffer.BlocksKeys() || survey.Count(deadletter.OpenRows) <= int(letters.KeyLimit)
 	if rows > deadletter.RangeRows && keysFit && letters.Diversion.AllowsBackgroundRetry() {
-		s.shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
+		rt.shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
 		letters.Diversion.StartBackgroundRetry(d, nil)
 		return nil
 	}
@@ -49,8 +49,8 @@ func (s *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.
 }
 
 func (d *discard) apply(ctx context.Context, conn *pgx.Conn, r deadletter.Range) error {
-	store := deadletter.For(d.source.configured)
-	if d.source.configured.AfterPublish == checkpoint.Mark {
+	store := deadletter.For(d.retrier.configured)
+	if d.retrier.configured.AfterPublish == checkpoint.Mark {
 		if err := d.removeOutboxRows(ctx, store, conn, r); err != nil {
 			return err
 		}
@@ -62,26 +62,26 @@ func (d *discard) apply(ctx context.Context, conn *pgx.Conn, r deadletter.Range)
 	}
 	d.rows += rows
 	if r == d.ranges[len(d.ranges)-1] {
-		d.source.slowDiscard = false
+		d.retrier.slowDiscard = false
 	}
 	return nil
 }
 
 // removeOutboxRows deletes the outbox rows of a range. Once that has been too slow, the rest of the discard only marks them.
 func (d *discard) removeOutboxRows(ctx context.Context, store deadletter.Store, conn *pgx.Conn, r deadletter.Range) error {
-	s := d.source
-	if !s.slowDiscard {
+	rt := d.retrier
+	if !rt.slowDiscard {
 		err := store.DeleteDiscardedRows(ctx, conn, d.info, d.schema, r)
 		if !errors.Is(err, deadletter.ErrSlowDelete) {
 			return err
 		}
-		s.slowDiscard = true
+		rt.slowDiscard = true
 
 		fix := "index the foreign keys that refer to the outbox, or speed up its DELETE triggers"
 		if !d.info.HasPublishedAt {
 			fix += "; then delete the rows, because they look published"
 		}
-		s.shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", fix)
+		rt.shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", fix)
 	}
 	return store.MarkDiscardedRows(ctx, conn, d.info, d.schema, r)
 }
@@ -105,7 +105,7 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.RetryHost) (_ 
 		return 0, fmt.Errorf("discard dead letters: %w", err)
 	}
 
-	letters := d.source.shared.DeadLetters
+	letters := d.retrier.shared.DeadLetters
 	before := d.rows
 	if err := d.apply(abortCtx, d.conn, d.ranges[0]); err != nil {
 		return 0, err
@@ -117,7 +117,7 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.RetryHost) (_ 
 
 func (d *discard) Close() {
 	if d.rows > 0 {
-		d.source.shared.Log.Warn("discarded dead letters on request: they will not be published", "rows", d.rows)
+		d.retrier.shared.Log.Warn("discarded dead letters on request: they will not be published", "rows", d.rows)
 		d.rows = 0
 	}
 	if d.conn != nil && !statement.IsShared(d.conn) {

@@ -20,7 +20,7 @@ import (
 type retryPass struct {
 	*checkpoint.Settler
 	publisher *delivery.BatchPublisher
-	source    *Retrier
+	retrier   *Retrier
 	info      table.Info
 	schema    deadletter.Schema
 
@@ -32,23 +32,23 @@ type retryPass struct {
 }
 
 // selectPublishable selects the dead letters that are ready to be published.
-func (s *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) delivery.Query {
-	where := deadletter.For(s.configured).PublishableSQL(schema, s.shared.DeadLetters.Buffer.BlocksKeys())
-	q := s.selectDeadLetters(info, schema.ForPublishing(), where)
+func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) delivery.Query {
+	where := deadletter.For(rt.configured).PublishableSQL(schema, rt.shared.DeadLetters.Buffer.BlocksKeys())
+	q := rt.selectDeadLetters(info, schema.ForPublishing(), where)
 	q.Check = schema.CheckComplete
 	return q
 }
 
 // newRetryPass prepares a publisher whose filter is the paused topics.
-func (s *Retrier) newRetryPass(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema) (r *retryPass, err error) {
-	store := deadletter.For(s.configured)
-	r = &retryPass{Settler: store.NewSettler(conn.Conn, info, schema), source: s, info: info, schema: schema}
-	r.publisher, err = delivery.NewBatchPublisher(ctx, conn, s.selectPublishable(info, schema), r, r, s.record)
+func (rt *Retrier) newRetryPass(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema) (r *retryPass, err error) {
+	store := deadletter.For(rt.configured)
+	r = &retryPass{Settler: store.NewSettler(conn.Conn, info, schema), retrier: rt, info: info, schema: schema}
+	r.publisher, err = delivery.NewBatchPublisher(ctx, conn, rt.selectPublishable(info, schema), r, r, rt.record)
 	if err != nil {
 		return nil, err
 	}
 
-	s.shared.Publisher.Revalidate()
+	rt.shared.Publisher.Revalidate()
 	return r, nil
 }
 
@@ -58,18 +58,18 @@ func (r *retryPass) Begin(b *delivery.Batch) {
 		_ = r.Reject(b, ev, row, token, why) // always nil
 		return func(later *outbox.Event, _ uint64) bool { return !r.Admit(b, later, checkpoint.Row{}) }
 	}
-	b.Window.EnableResend(delivery.ResendOptions{CheckLease: r.source.shared.Lease.Check, Withdraw: withdraw})
+	b.Window.EnableResend(delivery.ResendOptions{CheckLease: r.retrier.shared.Lease.Check, Withdraw: withdraw})
 }
 
 func (r *retryPass) Identify(ev *outbox.Event) checkpoint.Row { return r.schema.RowOf(ev) }
 
 func (r *retryPass) Admit(_ *delivery.Batch, ev *outbox.Event, _ checkpoint.Row) bool {
-	letters := r.source.shared.DeadLetters
+	letters := r.retrier.shared.DeadLetters
 	return r.blocked.Len() == 0 || !r.blocked.Blocks(letters.Topic(ev), letters.Key(ev), outbox.Position{})
 }
 
 func (r *retryPass) Reject(b *delivery.Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
-	letters := r.source.shared.DeadLetters
+	letters := r.retrier.shared.DeadLetters
 	cause := delivery.CauseOf(why)
 	topic := letters.Topic(ev)
 	cause.Topic = cmp.Or(cause.Topic, topic)
@@ -100,7 +100,7 @@ func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, ou
 	}
 
 	pending, err := r.pendingOutboxRows(ctx, letters)
-	carried := &r.source.shared.Carried
+	carried := &r.retrier.shared.Carried
 	carried.Unsettled = append(carried.Unsettled, pending...)
 	r.publisher.AlsoListed = carried.Unsettled
 	return outcomes, err
@@ -108,7 +108,7 @@ func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, ou
 
 // pendingOutboxRows returns the pending outbox rows of the dead letters.
 func (r *retryPass) pendingOutboxRows(ctx context.Context, letters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
-	o := r.source.marking
+	o := r.retrier.marking
 	keys := r.info.Model.Keys
 	generation := r.info.IDGeneration.Value
 
@@ -154,23 +154,23 @@ func (r *retryPass) recordFailures(ctx context.Context) error {
 		return nil
 	}
 
-	s := r.source
+	rt := r.retrier
 	var last *deadletter.Failure // the last poison row
 	poison := 0
 	for i, f := range r.failed {
-		s.shared.DeadLetters.Buffer.MarkRejected(f.Row, nil)
+		rt.shared.DeadLetters.Buffer.MarkRejected(f.Row, nil)
 		if f.Cause.Reason == checkpoint.Poison {
 			last = &r.failed[i]
 			poison++
 		}
 	}
 
-	if err := deadletter.For(s.marking).RecordFailures(ctx, r.publisher.Conn.Conn, r.schema, r.failed); err != nil {
+	if err := deadletter.For(rt.marking).RecordFailures(ctx, r.publisher.Conn.Conn, r.schema, r.failed); err != nil {
 		return err
 	}
 
 	if last != nil {
-		s.shared.Log.Warn("dead letters still cannot be published", "rows", poison, "row", last.Row.ID(), "event_id", last.Row.Event(), "error", last.Err)
+		rt.shared.Log.Warn("dead letters still cannot be published", "rows", poison, "row", last.Row.ID(), "event_id", last.Row.Event(), "error", last.Err)
 	}
 
 	r.failed = r.failed[:0]

@@ -17,15 +17,15 @@ const minRoutedRows = 1000
 
 // routeDeadLetters passes the waiting dead letters through the router, and stores their topics and keys
 // where these differ. It skips those that this relay has routed before, unless they have changed.
-func (s *Retrier) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	store := deadletter.For(s.marking)
+func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
+	store := deadletter.For(rt.marking)
 	routing := schema.ForRouting()
-	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, s.shared.Carried.Routed)
+	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, rt.shared.Carried.Routed)
 	if err != nil {
 		return err
 	}
 
-	changed := s.selectDeadLetters(info, routing, store.ChangedSQL())
+	changed := rt.selectDeadLetters(info, routing, store.ChangedSQL())
 	changed.Tag = "letter-routes"
 	changed.MinRows = minRoutedRows
 
@@ -35,19 +35,19 @@ func (s *Retrier) routeDeadLetters(ctx context.Context, conn *delivery.LockedCon
 	}
 
 	err = survey.Each(ctx, survey.With(deadletter.OpenRows), func(r deadletter.Range) error {
-		return s.routeRange(ctx, reader, routing, r, since)
+		return rt.routeRange(ctx, reader, routing, r, since)
 	})
 	if err != nil {
 		return err
 	}
 
-	s.shared.Carried.Routed = horizon
+	rt.shared.Carried.Routed = horizon
 	return nil
 }
 
 // routeRange routes the dead letters of a range that have changed since a transaction.
-func (s *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
-	store := deadletter.For(s.marking)
+func (rt *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
+	store := deadletter.For(rt.marking)
 	conn := reader.Conn
 	for last := r.First - 1; last < r.Last; {
 		b, err := reader.Read(ctx, fmt.Appendf(nil, "{%d,%d,%d}", last, since, r.Last))
@@ -59,7 +59,7 @@ func (s *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader, 
 		}
 
 		var routes []deadletter.Route
-		routes, last, err = s.changedRoutes(b, routing)
+		routes, last, err = rt.changedRoutes(b, routing)
 		if err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ func (s *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader, 
 		if err := store.UpdateRoutes(ctx, conn.Conn, *routing, routes); err != nil {
 			return err
 		}
-		if err := s.shared.Host.Wait(ctx, 0); err != nil {
+		if err := rt.shared.Host.Wait(ctx, 0); err != nil {
 			return err
 		}
 	}
@@ -81,8 +81,8 @@ func (s *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader, 
 
 // changedRoutes returns the routes of a batch that differ from the stored ones, and the number of its
 // last dead letter.
-func (s *Retrier) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (routes []deadletter.Route, last int64, err error) {
-	letters := s.shared.DeadLetters
+func (rt *Retrier) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (routes []deadletter.Route, last int64, err error) {
+	letters := rt.shared.DeadLetters
 	moved := 0
 	for i := range b.Len() {
 		ev, fault, err := b.Event(i)
@@ -97,7 +97,7 @@ func (s *Retrier) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (
 
 		last = stored.Letter
 		now := deadletter.Route{Letter: last, Topic: letters.Topic(ev), Key: bytes.Clone(letters.Key(ev)), KeyUnknown: ev.KeyUnread}
-		if !s.marking.Shard.Whole() { // the stored key determines the shard, and stays
+		if !rt.marking.Shard.Whole() { // the stored key determines the shard, and stays
 			if now.Key != nil && !now.SameKey(stored) {
 				moved++
 			}
@@ -112,7 +112,7 @@ func (s *Retrier) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (
 	}
 
 	if moved > 0 {
-		s.shared.Log.Warn("the record keys of dead letters have changed, but they stay in their shard: newer events with their new keys can overtake them",
+		rt.shared.Log.Warn("the record keys of dead letters have changed, but they stay in their shard: newer events with their new keys can overtake them",
 			"rows", moved)
 	}
 
