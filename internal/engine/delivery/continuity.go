@@ -90,7 +90,9 @@ func (s *Shared) lastLeader(ctx context.Context, conn *pgx.Conn, info table.Info
 		return last.Process, nil
 	}
 
-	progress, err := t.ReadProgress(ctx, conn, info, c.Stream) // a stream of 616fde41 or earlier claims only the progress
+	// After a stream of release 616fde41 or earlier, the last leader still has the name of this process. Such a stream
+	// stores its own name only with its progress.
+	progress, err := t.ReadProgress(ctx, conn, info, c.Stream)
 	if err != nil {
 		return "", err
 	}
