@@ -147,7 +147,7 @@ func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 		return nil, err
 	}
 
-	su.shared.DeadLetters.WarnIfOmitted(su.origin.confirmed)
+	su.shared.DeadLetters.WarnIfOmitted(su.origin.confirmed, su.slot.Replays)
 	if su.info.Model.ReusableIDs() {
 		s.ids = &reusedIDs{outbox: su.outbox, info: &su.info, log: su.log}
 	}

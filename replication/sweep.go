@@ -165,7 +165,7 @@ FROM (SELECT pg_current_wal_insert_lsn() AS before, pg_logical_emit_message(true
 
 // publishMissed returns the error that ends the session, so that the next one publishes the rows.
 func (st *settling) publishMissed(missed []string) error {
-	st.shared.Hints.Missed = missed
+	st.source.next.missed = missed
 	st.source.metrics.swept.Add(float64(len(missed)))
 	st.log.Warn("rows were not in the stream: they are published from the table, late", "rows", len(missed), "first_row", missed[0],
 		"possible_cause", "the publication, the slot or published_at was changed by hand, or a partition was attached")

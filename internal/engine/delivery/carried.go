@@ -17,9 +17,3 @@ type Carried struct {
 	Table     uint32               // the OID of their table
 	Routed    deadletter.Horizon   // older dead letters have this relay's topics and keys
 }
-
-// Hints name the work for which a session has restarted. The next session checks them against the tables, so they are
-// harmless if they are outdated. They are never cleared, or relays that take turns would each find the work and never do it.
-type Hints struct {
-	Missed []string // ids of pending rows that the stream never delivered
-}

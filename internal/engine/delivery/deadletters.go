@@ -214,8 +214,9 @@ func (d *DeadLetters) warnIfGrowing(keys int) {
 }
 
 // WarnIfOmitted logs if a stream that starts at an LSN can deliver dead-lettered rows that Covers does not know.
-func (d *DeadLetters) WarnIfOmitted(confirmed pglogrepl.LSN) {
-	if slices.ContainsFunc(d.known.Omitted, func(o deadletter.Omitted) bool { return o.Replayable(confirmed, d.Diversion.Replays) }) {
+// replays is StreamStart.Replays.
+func (d *DeadLetters) WarnIfOmitted(confirmed pglogrepl.LSN, replays bool) {
+	if slices.ContainsFunc(d.known.Omitted, func(o deadletter.Omitted) bool { return o.Replayable(confirmed, replays) }) {
 		d.log.Warn("the slot can replay more dead-lettered events than the relay remembers: older ones may be published, even if they were retried or discarded",
 			"limit", deadletter.MaxRemembered, "lsn", confirmed.String())
 	}

@@ -96,7 +96,7 @@ func TestWarningAboutForgottenDeadLetters(t *testing.T) {
 		var log strings.Builder
 		h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), nil, oneTopic{})
 		h.known.Omitted = []deadletter.Omitted{{}, {Commit: 100}}
-		h.WarnIfOmitted(confirmed)
+		h.WarnIfOmitted(confirmed, false)
 		if strings.Contains(log.String(), "than the relay remembers") != warns {
 			t.Errorf("with the slot at %d, want a warning (%t), got %q", confirmed, warns, &log)
 		}

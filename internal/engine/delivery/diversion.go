@@ -17,9 +17,6 @@ import (
 // The set is fixed for a session and is not stored. That is safe because every session either
 // retries a topic's publishable dead letters before it reads rows, or diverts the topic again.
 type Diversion struct {
-	// Replays is whether the stream starts with rows that were polled, and may publish some of them again.
-	Replays bool
-
 	// BackgroundRetry is the session's background retry, or nil.
 	BackgroundRetry BackgroundRetry
 
@@ -44,9 +41,6 @@ func (d *Diversion) Begin(possible bool) (unavailable []string) {
 	}
 	return d.topics
 }
-
-// AllowsBackgroundRetry reports whether the session may leave work to a BackgroundRetry.
-func (d *Diversion) AllowsBackgroundRetry() bool { return d.Enabled() && !d.Replays }
 
 // StartBackgroundRetry diverts the topics of a background retry for the rest of the session.
 func (d *Diversion) StartBackgroundRetry(r BackgroundRetry, topics []string) {

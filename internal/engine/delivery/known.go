@@ -54,5 +54,9 @@ func (d *DeadLetters) TakeUnblocking(rows []checkpoint.Pending) (published []che
 	return published
 }
 
-// Forget frees the rows that the previous session has loaded.
-func (d *DeadLetters) Forget() { d.known = Known{KeyFormat: d.known.KeyFormat} }
+// forget frees the rows that the previous session has loaded. A relay that halts keeps them until ClearFormer.
+func (d *DeadLetters) forget() {
+	if d != nil && d.Buffer != nil {
+		d.known = Known{KeyFormat: d.known.KeyFormat}
+	}
+}

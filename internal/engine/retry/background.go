@@ -38,10 +38,9 @@ type backgroundRetry struct {
 //
 // It replaces a background discard, which the session after the retry starts again.
 func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
-	diversion := &rt.shared.DeadLetters.Diversion
 	remainder := rt.remainder
 	rt.remainder = false
-	if remainder || !diversion.AllowsBackgroundRetry() || rows <= 1 {
+	if remainder || !rt.shared.AllowsBackgroundRetry() || rows <= 1 {
 		return false, nil
 	}
 
@@ -58,7 +57,7 @@ func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.Lock
 
 	rt.shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
 		"topics", topicdelay.First(topics), "topic_count", len(topics))
-	diversion.StartBackgroundRetry(r, topics)
+	rt.shared.DeadLetters.Diversion.StartBackgroundRetry(r, topics)
 	return true, nil
 }
 

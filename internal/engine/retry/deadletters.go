@@ -18,7 +18,7 @@ import (
 )
 
 // Run applies retry and discard requests, publishes the dead letters that they
-// unblock, and loads the blocked keys. Call it once per session, under the advisory lock, before
+// unblock, and loads the blocked keys. Call it once per session, after Shared.Admit and before
 // publishing anything else. lock verifies the advisory lock, and is nil if conn holds it.
 //
 // More than one batch of dead letters is left to the session, which publishes them between its rows.
@@ -27,8 +27,6 @@ func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info t
 	if rt.shared.DeadLetters.Buffer == nil {
 		return rt.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
 	}
-
-	rt.shared.DeadLetters.Forget()
 
 	store := deadletter.For(rt.marking)
 	table, why, err := store.ReadSchema(stopCtx, conn, info)
@@ -210,7 +208,7 @@ func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *deliv
 	r.publisher.AlsoListed = rt.shared.Carried.Unsettled
 
 	// With RELAY_AFTER_PUBLISH=keep, only polling and a handover settle outbox rows.
-	r.adoptsRows = rt.shared.Guarantee.Transactional() && (rt.configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || rt.shared.Copying)
+	r.adoptsRows = rt.shared.Guarantee.Transactional() && (rt.configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || rt.shared.Copying())
 	began := time.Now()
 	published := rt.shared.Settled.Rows
 

@@ -38,7 +38,7 @@ func (rt *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table
 	}
 
 	keysFit := !letters.Buffer.BlocksKeys() || survey.Count(deadletter.OpenRows) <= int(letters.KeyLimit)
-	if rows > deadletter.RangeRows && keysFit && letters.Diversion.AllowsBackgroundRetry() {
+	if rows > deadletter.RangeRows && keysFit && rt.shared.AllowsBackgroundRetry() {
 		rt.shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
 		letters.Diversion.StartBackgroundRetry(d, nil)
 		return nil
