@@ -28,6 +28,9 @@ const (
 
 	// The broker first commits transactions for this many times the length of the main measurement.
 	transactionWarmUpFactor = 9
+
+	// figureSizes.ClusterSeconds is this many times the length of the main measurement.
+	clusterWindowFactor = 3
 )
 
 var (
@@ -42,6 +45,9 @@ type figureSizes struct {
 	Rows     int `json:"rows"`
 	BusyRows int `json:"busy_rows"`
 	Seconds  int `json:"seconds"`
+
+	// ClusterSeconds applies to the replicated cluster at its higher rate, where a single pause would decide the p99 of a shorter round.
+	ClusterSeconds int `json:"cluster_seconds"`
 }
 
 func (s figureSizes) window() time.Duration       { return time.Duration(s.Seconds) * time.Second }
@@ -49,6 +55,9 @@ func (s figureSizes) shortWindow() time.Duration  { return s.window() / 2 }
 func (s figureSizes) sizingWindow() time.Duration { return s.window() * 3 / 2 }
 func (s figureSizes) snapshotRows() int           { return s.Rows / 2 }
 
+func (s figureSizes) clusterWindow() time.Duration {
+	return time.Duration(s.ClusterSeconds) * time.Second
+}
 func (s figureSizes) transactionWarmUp() time.Duration { return s.window() * transactionWarmUpFactor }
 
 // figurePart is a group of phases whose results are saved together.
@@ -83,19 +92,19 @@ func (s figureSizes) parts(rounds int, after func(share float64) time.Time) []fi
 		sizing = append(sizing, peerPhase{name: "steady load", prefix: ratePrefix(rate), rounds: 1, measure: sized(holdRate(rate), 0, s.sizingWindow())})
 	}
 
-	largeDrain := phase("catch-up", 0.60, (*database).largeDrain)
+	largeDrain := phase("catch-up", 0.50, (*database).largeDrain)
 	largeDrain.warmUp = true
 	return []figurePart{
-		{latencyPart, latencyPeers, []peerPhase{phase("latency", 0.32, s.latencyTrial)}},
-		{catchUpPart, figurePeers, []peerPhase{phase("catch-up", 0.45, (*database).peerDrain)}},
+		{latencyPart, latencyPeers, []peerPhase{phase("latency", 0.27, s.latencyTrial)}},
+		{catchUpPart, figurePeers, []peerPhase{phase("catch-up", 0.38, (*database).peerDrain)}},
 		{sizingPart, []string{"walrelay"}, sizing},
-		{busyPart, slices.Concat(comparedPeers, []string{polling}), []peerPhase{phase("insert", 0.56, bulkInsert().trial)}},
+		{busyPart, slices.Concat(comparedPeers, []string{polling}), []peerPhase{phase("insert", 0.47, bulkInsert().trial)}},
 		// Debezium's heap grows with large events, so they follow the parts that report its memory for small ones.
-		{largePart, comparedPeers, []peerPhase{largeDrain, phase("latency", 0.62, sized((*database).largeLatency, 0, s.shortWindow(), lowRate))}},
+		{largePart, comparedPeers, []peerPhase{largeDrain, phase("latency", 0.52, sized((*database).largeLatency, 0, s.shortWindow(), lowRate))}},
 		{snapshotPart, comparedPeers, []peerPhase{
-			phase("latency", 0.65, sized(underSnapshot((*database).agedLatency), s.snapshotRows(), s.shortWindow(), lowRate)),
+			phase("latency", 0.55, sized(underSnapshot((*database).agedLatency), s.snapshotRows(), s.shortWindow(), lowRate)),
 		}},
-		{replicatedPart, replicatedPeers, []peerPhase{phase("latency", 1, (*database).peerLatency)}},
+		{replicatedPart, replicatedPeers, []peerPhase{phase("latency", 1, s.clusterTrial)}},
 	}
 }
 
@@ -114,11 +123,25 @@ func sized(trial peerTrial, rows int, window time.Duration, rates ...int) peerTr
 
 // latencyTrial measures the compared programs at both rates, and walrelay's other modes at the low one.
 // The low rate needs the longer window to accumulate enough CPU time.
-func (s figureSizes) latencyTrial(d *database, ctx context.Context, p peer, r *peerResult) (err error) {
+func (s figureSizes) latencyTrial(d *database, ctx context.Context, p peer, r *peerResult) error {
 	if !slices.Contains(comparedPeers, p.id) {
-		return sized((*database).peerLatency, 0, s.shortWindow(), lowRate)(d, ctx, p, r)
+		return d.latencyUnderLoads(ctx, p, r, steadyLoad{lowRate, s.shortWindow()})
 	}
+	return d.latencyUnderLoads(ctx, p, r, steadyLoad{lowRate, s.window()}, steadyLoad{highRate, s.shortWindow()})
+}
 
+func (s figureSizes) clusterTrial(d *database, ctx context.Context, p peer, r *peerResult) error {
+	return d.latencyUnderLoads(ctx, p, r, steadyLoad{replicatedRate, s.window()}, steadyLoad{lowRate, s.clusterWindow()})
+}
+
+// steadyLoad is a rate in events per second, and the time for which it is measured.
+type steadyLoad struct {
+	rate   int
+	window time.Duration
+}
+
+// latencyUnderLoads starts a peer, and measures it under one load after the other.
+func (d *database) latencyUnderLoads(ctx context.Context, p peer, r *peerResult, loads ...steadyLoad) (err error) {
 	proc, _, err := d.startPeer(ctx, p)
 	if err != nil {
 		return err
@@ -126,10 +149,11 @@ func (s figureSizes) latencyTrial(d *database, ctx context.Context, p peer, r *p
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
 
 	defer func(o options) { d.options = o }(d.options)
-	d.duration = s.window()
-	if err := d.latencyAtRates(ctx, p, proc, []int{lowRate}, r); err != nil {
-		return err
+	for _, load := range loads {
+		d.duration = load.window
+		if err := d.latencyAtRates(ctx, p, proc, []int{load.rate}, r); err != nil {
+			return err
+		}
 	}
-	d.duration = s.shortWindow()
-	return d.latencyAtRates(ctx, p, proc, []int{highRate}, r)
+	return nil
 }

@@ -62,7 +62,7 @@ func makeFigures(args []string) error {
 	render := flags.Bool("render", false, "measure nothing, and write the pages from "+figuresFile)
 	resume := flags.Bool("resume", false, "measure only the parts that a failed run of this commit has not saved, with that run's sizes")
 	cluster := flags.Bool("cluster", false, "measure only the replicated cluster again, on the machine of the saved results")
-	within := flags.Duration("within", 35*time.Minute, "omit later rounds in order to finish in about this time")
+	within := flags.Duration("within", 45*time.Minute, "omit later rounds in order to finish in about this time")
 	flags.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds")
 	flags.IntVar(&f.Sizes.Rows, "rows", 100_000, "rows of a backlog")
 	flags.IntVar(&f.Sizes.BusyRows, "busy-rows", 3_000_000, "rows of the bulk job")
@@ -71,6 +71,8 @@ func makeFigures(args []string) error {
 	if o.rounds < 1 || f.Sizes.Rows < 1000 || f.Sizes.BusyRows < 1000 || f.Sizes.Seconds < 1 || flags.NArg() > 0 {
 		return errors.New("invalid arguments: need --rounds >= 1, --rows >= 1000, --busy-rows >= 1000, --seconds >= 1 and no positional arguments")
 	}
+
+	f.Sizes.ClusterSeconds = clusterWindowFactor * f.Sizes.Seconds
 	if *render || *resume || *cluster {
 		f, err = loadFigures(figuresFile)
 		if err != nil {
