@@ -137,6 +137,10 @@ fuzz: ## Run each fuzz target: make fuzz FOR=1m
 settings: ## Regenerate the tables in docs/reference/configuration.md
 	$(GO) test ./internal/app/config -run TestSettingsDocIsCurrent -update
 
+.PHONY: metrics
+metrics: ## Regenerate docs/reference/metrics.md
+	$(GO) test ./test/docs -vet=off -count=1 -run TestMetricsReference -update
+
 .PHONY: manual
 manual: test-tools ## Regenerate docs/reference/commands.md and the program output in the guide
 	@$(UP) -- $(GO) test ./test/docs -vet=off -count=1 -run 'TestCommandReference|TestGuide' -update

@@ -25,7 +25,7 @@ const (
 )
 
 // long lists the generated reference pages, which have no length limit.
-var long = []string{"docs/reference/configuration.md", "docs/reference/commands.md", "docs/reference/benchmarks.md"}
+var long = []string{"docs/reference/configuration.md", "docs/reference/commands.md", "docs/reference/benchmarks.md", metricsPage}
 
 // pages are the Markdown files in the root, examples/ and docs/, as paths from the root.
 func pages(t *testing.T) []string {
@@ -69,10 +69,13 @@ func TestPagesAreShort(t *testing.T) {
 }
 
 // A limit for each page alone only causes pages to be split. The total is that of wc -w in a UTF-8 locale.
+// It omits the reference of the metrics, which has to list them all.
 func TestTheManualIsShort(t *testing.T) {
 	words := 0
 	for _, page := range files(t, "*.md", "docs/*.md", "docs/*/*.md") {
-		words += len(strings.Fields(read(t, page)))
+		if page != metricsPage {
+			words += len(strings.Fields(read(t, page)))
+		}
 	}
 
 	if words > manualWords {

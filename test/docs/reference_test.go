@@ -18,7 +18,7 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-var update = flag.Bool("update", false, "rewrite docs/reference/commands.md, and the output in the guide")
+var update = flag.Bool("update", false, "rewrite the references of the commands and metrics, and the output in the guide")
 
 func rewrite(t *testing.T, page, text string) {
 	t.Helper()
@@ -86,6 +86,18 @@ func TestCommandReference(t *testing.T) {
 // programTexts returns the string literals of the program, one per line. Concatenated literals are joined.
 func programTexts(t *testing.T) string {
 	var texts strings.Builder
+	inspectProgram(t, func(n ast.Node) {
+		if e, ok := n.(ast.Expr); ok {
+			if text := literalText(e); text != unknownText {
+				texts.WriteString(text + "\n")
+			}
+		}
+	})
+	return texts.String()
+}
+
+// inspectProgram visits each node of the program's source, in the order of the files' paths.
+func inspectProgram(t *testing.T, visit func(ast.Node)) {
 	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && path != root && (strings.HasPrefix(d.Name(), ".") || d.Name() == "test" || d.Name() == "examples") {
 			return filepath.SkipDir
@@ -97,17 +109,13 @@ func programTexts(t *testing.T) string {
 			return nil
 		}
 
-		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution|parser.ParseComments)
 		if err != nil {
 			return err
 		}
 
 		ast.Inspect(file, func(n ast.Node) bool {
-			if e, ok := n.(ast.Expr); ok {
-				if text := literalText(e); text != unknownText {
-					texts.WriteString(text + "\n")
-				}
-			}
+			visit(n)
 			return true
 		})
 		return nil
@@ -115,7 +123,6 @@ func programTexts(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return texts.String()
 }
 
 // unknownText stands for an operand that is not a literal.
