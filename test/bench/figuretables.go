@@ -72,11 +72,12 @@ func figureTables() map[string]figureTable {
 		}
 	}
 	replicatedMedian := atRate("Median latency with three replicas", "ms", "p50", lowest)(replicatedPart, replicatedRate)
+	replicatedP99 := atRate("p99 with three replicas", "ms", "p99", lowest)(replicatedPart, lowRate)
 	longestWait := figureRow{"Longest wait during a bulk job, ms", busyPart, "insert: longest wait", lowest}
 
 	return map[string]figureTable{
 		"summary": {columns: compared, brief: true, ranked: true, rows: []figureRow{
-			p50(latencyPart, lowRate), p99(latencyPart, lowRate), replicatedMedian,
+			p50(latencyPart, lowRate), p99(latencyPart, lowRate), replicatedMedian, replicatedP99,
 			catchUp(catchUpPart), memory(catchUpPart), serverCPU(latencyPart, lowRate), wal(latencyPart, lowRate), longestWait,
 		}},
 		"latency": {columns: compared, ranked: true, rows: []figureRow{

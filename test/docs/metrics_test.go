@@ -42,8 +42,8 @@ If any query for the metrics fails or times out, the relay logs 'a monitoring qu
 'outbox_lag_seconds'. The label 'cause' gives the [cause of a gap](../operate/slot.md#causes) or [of a change of mode](#causes-of-a-change-of-mode).`},
 	{"The replication slot", "walrelay_slot_", `Monitoring explains [how to read the slot’s lag](../operate/monitoring.md#replication-slot-lag).`},
 	{"The producer", "walrelay_sink_", `The metrics of transactions exist only with [exactly-once](../concepts/exactly-once.md).`},
-	{"The Kafka client", "walrelay_kafka_", `These come from the library franz-go. Those whose names end in 'buffered_…_total' are gauges. They are served without a
-type, because '_total' normally denotes a counter.`},
+	{"The Kafka client", "walrelay_kafka_", `These come from the library franz-go. Those whose names end in 'buffered_…_total' are gauges. They are
+served without a type, because '_total' normally denotes a counter.`},
 }
 
 const causesIntro = `
