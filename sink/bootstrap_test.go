@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
@@ -131,7 +132,7 @@ func TestKnownAddressOfAnotherClusterIsIgnored(t *testing.T) {
 		dns.targets.Store(address, green.brokers[i])
 	}
 
-	ctx, cancel := context.WithTimeout(t.Context(), bootstrapWait)
+	ctx, cancel := context.WithTimeout(t.Context(), configuredWait)
 	defer cancel()
 	green.fake.ControlKey(kmsg.FindCoordinator.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
 		t.Error("the producer has begun a session in the other cluster")
@@ -140,4 +141,22 @@ func TestKnownAddressOfAnotherClusterIsIgnored(t *testing.T) {
 	if _, err := s.Resume(ctx, "shard"); err == nil {
 		t.Error("the session has started")
 	}
+}
+
+// A single address could be that of a former coordinator, which still responds but can grant no epoch.
+func TestNewClientKeepsAllSeedsThatRespond(t *testing.T) {
+	t.Parallel()
+	s, dns := startThroughAlias(t)
+	known := &knownCluster{id: "blue", addresses: s.k.brokers}
+	if seeds := s.chooseSeeds(t.Context(), known); seeds != nil {
+		t.Errorf("got %v instead of the configured addresses, which respond", seeds)
+	}
+
+	dns.targets.Store(bootstrapAlias, stoppedBroker)
+	for range 20 { // on a busy machine, a response can miss responderGrace
+		if slices.Equal(s.chooseSeeds(t.Context(), known), s.k.brokers) {
+			return
+		}
+	}
+	t.Error("a known broker that responds is always omitted")
 }

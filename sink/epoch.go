@@ -86,23 +86,26 @@ func (txs *transactions) afterIndirectCommit(ctx context.Context, used producerE
 // If another relay has become the leader since the commit, that fences it, and costs it a restart of its
 // session. This relay then sees a gap in the epochs, and stops producing.
 func (txs *transactions) leaveEpoch(ctx context.Context, used producerEpoch) error {
-	limited, done := context.WithTimeout(ctx, resumeTimeout)
-	defer done()
+	reading, stopReading := context.WithTimeout(ctx, resumeTimeout)
+	defer stopReading()
 
 	client := txs.p.client.Load()
-	if epoch, err := currentEpoch(limited, client); err == nil && epoch != used {
+	if epoch, err := currentEpoch(reading, client); err == nil && epoch != used {
 		return nil // with version 2, the commit itself ends the epoch
 	}
 
-	txs.known = clusterOf(limited, client)
-	seed := txs.p.chooseSeed(limited, txs.known)
+	txs.known = clusterOf(reading, client)
+	seeds := txs.p.chooseSeeds(ctx, txs.known)
 	client.Close()
 	if ctx.Err() != nil {
 		return ctx.Err() // run may still be closing the client, whose metrics a new one would register twice
 	}
 
-	defer txs.p.restoreSeeds(seed)
-	epoch, err := txs.fence(limited, seed)
+	limited, done := context.WithTimeout(ctx, resumeTimeout)
+	defer done()
+
+	defer txs.p.restoreSeeds(seeds)
+	epoch, err := txs.fence(limited, seeds)
 	if err != nil {
 		return err
 	}

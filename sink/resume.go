@@ -44,8 +44,8 @@ func (txs *transactions) clientOptions() []kgo.Opt {
 // transaction. It reads the checkpoint afterwards, when no other producer can change it. That can
 // take long, so the caller must keep the lock's connection alive meanwhile.
 func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, error) {
-	limited, done := context.WithTimeout(ctx, resumeTimeout)
-	defer done()
+	waiting, stopWaiting := context.WithTimeout(ctx, resumeTimeout)
+	defer stopWaiting()
 
 	ts, ok := p.mode.(*transactions)
 	if !ok {
@@ -55,16 +55,19 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 	select {
 	case ts.busy <- struct{}{}:
 		defer func() { <-ts.busy }()
-	case <-limited.Done():
-		return checkpoint.Saved{}, fmt.Errorf("wait for the previous kafka transaction: %w", limited.Err())
+	case <-waiting.Done():
+		return checkpoint.Saved{}, fmt.Errorf("wait for the previous kafka transaction: %w", waiting.Err())
 	}
 
 	ts.startSession(p.cfg.transactionalID(shard))
-	seed := p.chooseSeed(limited, ts.known)
+	seeds := p.chooseSeeds(ctx, ts.known)
 	p.client.Load().Close()
 
-	defer p.restoreSeeds(seed)
-	if _, err := ts.fence(limited, seed); err != nil {
+	limited, done := context.WithTimeout(ctx, resumeTimeout)
+	defer done()
+
+	defer p.restoreSeeds(seeds)
+	if _, err := ts.fence(limited, seeds); err != nil {
 		return checkpoint.Saved{}, err
 	}
 	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
@@ -88,11 +91,11 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 }
 
 // fence replaces the closed client with one that has a new epoch. Kafka grants that once it has written
-// the markers of the previous epoch. seed is the result of chooseSeed.
-func (txs *transactions) fence(ctx context.Context, seed string) (producerEpoch, error) {
+// the markers of the previous epoch. seeds is the result of chooseSeeds.
+func (txs *transactions) fence(ctx context.Context, seeds []string) (producerEpoch, error) {
 	var overrides []kgo.Opt
-	if seed != "" {
-		overrides = append(overrides, kgo.SeedBrokers(seed))
+	if seeds != nil {
+		overrides = append(overrides, kgo.SeedBrokers(seeds...))
 	}
 
 	txs.hints = new(hints)
