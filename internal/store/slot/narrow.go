@@ -48,7 +48,7 @@ func (s Scope) NarrowAdvice() string {
 		others = ", such as that of slot " + strings.Join(s.OtherSlots, " or ")
 	}
 	return fmt.Sprintf("first make sure that it has no other reader%s, which would silently lose its changes "+
-		"(this server cannot see the slots on its standbys); then run as role %s:", others, s.Owner)
+		"(this server cannot see the slots on its standbys); then run as role %s, and repeat after a lock timeout:", others, s.Owner)
 }
 
 // NarrowSQL returns a transaction that restricts the publication to inserts into the outbox.

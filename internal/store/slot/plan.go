@@ -299,8 +299,11 @@ func (pl *Planner) create(ctx context.Context) error {
 		return nil
 	}
 
+	// The slot is not dropped automatically, because a relay may begin to read it meanwhile.
+	advice := "unless a relay already reads the slot, run " + pl.Outbox.Command("slot drop") + " " + pl.Slot + " and repeat this command"
+	pl.Log.Info("slot created; waiting for running write transactions, whose rows it may lack", "slot", pl.Slot, "if_interrupted", advice)
 	if err := awaitWriters(ctx, pl.Conn, pl.Slot); err != nil {
-		return fmt.Errorf("%w; drop the slot with %s %s, and create it again", err, pl.Outbox.Command("slot drop"), pl.Slot)
+		return fmt.Errorf("%s: %w", advice, err)
 	}
 	return nil
 }

@@ -157,6 +157,7 @@ func (c *cluster) checkCheckpointRecords(ctx context.Context) {
 	ctx, done := context.WithTimeout(ctx, requestTimeout)
 	defer done()
 
+	reported := "" // a problem of the whole topic recurs for each shard
 	for _, name := range c.checkpointNames {
 		problem, hint, err := c.cfg.Kafka.CheckCheckpoint(ctx, c.client, name)
 		switch {
@@ -165,7 +166,8 @@ func (c *cluster) checkCheckpointRecords(ctx context.Context) {
 		case err != nil:
 			c.skip(check, "the relay's checkpoint was not checked: "+err.Error())
 			return
-		case problem != "":
+		case problem != "" && problem != reported:
+			reported = problem
 			c.fail(check, problem, do("%s", hint))
 		}
 	}

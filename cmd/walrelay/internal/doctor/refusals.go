@@ -47,7 +47,11 @@ func (r *refusals) report(check string, err error) {
 	}
 
 	r.reasons = append(r.reasons, reason)
-	r.database.warn(check, "rows would be dead-lettered: "+reason, fix...)
+	effect := "rows would halt the relay: "
+	if r.database.cfg.Relay.UsesDeadLetters() {
+		effect = "rows would be dead-lettered: "
+	}
+	r.database.warn(check, effect+reason, fix...)
 }
 
 // undecodableFix names the settings that map a column, or one of its JSON fields.
