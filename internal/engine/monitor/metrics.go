@@ -18,7 +18,7 @@ var (
 		"recovery is incomplete if events are likely to be missing, otherwise table. Absent if there was no gap.", "recovery")
 	publishedDesc = desc("outbox_published_total", "Events that Kafka has acknowledged to this process.")
 	errorsDesc    = desc("outbox_publish_errors_total",
-		"Failed publish attempts, by reason: the Kafka error name, unreachable, unpublishable or other.", "reason")
+		"Failed publish attempts, by reason: the Kafka error name, unreachable, schema_registry, unpublishable or other.", "reason")
 	deadLettersDesc  = desc("walrelay_dead_letters", "Rows in the dead-letter table; 0 on a standby.")
 	blockedKeysDesc  = desc("walrelay_keys_parked", "Keys that are blocked by a dead letter; 0 on a standby.")
 	rowLockDesc      = desc("walrelay_row_lock_seconds", "Time for which a lock has kept the relay from marking or deleting a row. Absent without such a lock.")
