@@ -303,7 +303,7 @@ func (pl *Planner) create(ctx context.Context) error {
 	advice := "unless a relay already reads the slot, run " + pl.Outbox.Command("slot drop") + " " + pl.Slot + " and repeat this command"
 	pl.Log.Info("slot created; waiting for running write transactions, whose rows it may lack", "slot", pl.Slot, "if_interrupted", advice)
 	if err := awaitWriters(ctx, pl.Conn, pl.Slot); err != nil {
-		return fmt.Errorf("%s: %w", advice, err)
+		return fmt.Errorf("the slot exists, but may be incomplete (%s): %w", advice, err)
 	}
 	return nil
 }
