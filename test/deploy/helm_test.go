@@ -130,6 +130,20 @@ func TestChartServesTenants(t *testing.T) {
 	}
 }
 
+// A key whose entries are commented out is null, which removes the chart's default.
+func TestChartAcceptsEmptyKeys(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	for _, migration := range []string{"migration.enabled=false", "migration.enabled=true"} {
+		args := []string{"template", "shop", chart, "--set", "image=walrelay,env.KAFKA_BROKERS=kafka:9092", "--set", migration}
+		want := mustRun(t, "", "helm", args...)
+		for _, key := range []string{"pipelines", "secrets", "migration.secrets"} {
+			if got := mustRun(t, "", "helm", append(args, "--set", key+"=null")...); got != want {
+				t.Errorf("with %s and an empty %s, the chart renders\n%s\nwant\n%s", migration, key, got, want)
+			}
+		}
+	}
+}
+
 func TestChartSelectsTheReadinessProbe(t *testing.T) {
 	harness.Only(t, harness.Packaging)
 	for value, want := range map[string]string{"false": "{path: /readyz/replica,", "true": "{path: /readyz,"} {

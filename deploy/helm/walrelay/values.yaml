@@ -21,6 +21,7 @@ env: {}
 # - PGHOST, PGPORT, PGDATABASE, PGUSER and PGPASSWORD, which supply what DATABASE_URL omits. They apply to all pipelines.
 # - KAFKA_BROKERS and KAFKA_SASL_USERNAME.
 # - KAFKA_SASL_PASSWORD, if its user comes from secrets too. A new password would otherwise be sent with the old user.
+# Unlike in a file, a final newline is part of such a value, so create those keys with --from-literal.
 secrets: {}
 
 # An existing ConfigMap of CA certificates, mounted at /etc/walrelay/ca. Refer to its files with

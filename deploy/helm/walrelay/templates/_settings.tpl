@@ -24,7 +24,7 @@ except for the Kafka password: a file would be reread after a rotation, but its 
 {{- define "walrelay.directSecrets" -}}
 {{- $libpq := list "PGHOST" "PGPORT" "PGDATABASE" "PGUSER" "PGPASSWORD" -}}
 {{- $names := $libpq -}}
-{{- range $pipeline := keys .pipelines | sortAlpha | concat (list "") -}}
+{{- range $pipeline := .pipelines | default dict | keys | sortAlpha | concat (list "") -}}
   {{- $prefix := and $pipeline (include "walrelay.prefix" $pipeline) -}}
   {{- range $libpq -}}
     {{- if and $pipeline (hasKey $.secrets (print $prefix .)) -}}
@@ -68,7 +68,7 @@ pipeline with a single table. Takes values and name, which is empty if there are
 {{/* "true" if any pipeline has OUTBOX_TABLES. */}}
 {{- define "walrelay.hasTenants" -}}
 {{- $any := false -}}
-{{- range keys .Values.pipelines | default (list "") -}}
+{{- range .Values.pipelines | default dict | keys | default (list "") -}}
   {{- $any = or $any (include "walrelay.tenantSettings" (dict "values" $.Values "name" .) | fromJson) -}}
 {{- end -}}
 {{- if $any }}true{{ end -}}

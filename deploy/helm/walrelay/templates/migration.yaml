@@ -1,6 +1,6 @@
 {{- if .Values.migration.enabled }}
 {{- $name := print (include "walrelay.name" .) "-migrate" -}}
-{{- $secrets := mergeOverwrite (include "walrelay.secrets" . | fromJson) .Values.migration.secrets -}}
+{{- $secrets := mergeOverwrite (include "walrelay.secrets" . | fromJson) (.Values.migration.secrets | default dict) -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -22,7 +22,7 @@ spec:
     spec:
       {{- include "walrelay.pod" (dict "values" .Values "secrets" $secrets) | nindent 6 }}
       restartPolicy: Never
-      {{- $pipelines := keys .Values.pipelines | sortAlpha | default (list "") }}
+      {{- $pipelines := .Values.pipelines | default dict | keys | sortAlpha | default (list "") }}
       {{- if or .Values.sidecars (rest $pipelines) }}
       initContainers:
         {{- include "walrelay.sidecars" . | trim | nindent 8 }}
