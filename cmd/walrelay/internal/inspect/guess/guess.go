@@ -71,6 +71,7 @@ type guesser struct {
 	findings          map[string]*Finding
 	fields            []jsonField // of all columns
 	payloadCandidates []string    // set if the payload is ambiguous
+	writersTime       string      // the column that rejectWritersTime has unmapped
 }
 
 // Of analyses a table.
@@ -96,8 +97,8 @@ func Of(t Table) Guess {
 	}
 
 	g.mapOtherPayload()
-	g.rejectWritersTime()
 	g.mapIndexedTime()
+	g.rejectWritersTime() // afterwards, so that an unrelated indexed time does not take its place
 	g.rejectUniqueKey()
 	g.mapStream()
 

@@ -142,6 +142,10 @@ func (g *guesser) stateSettings() []Setting {
 		return all
 	}
 
+	if g.writersTime != "" {
+		add("Is this column NULL until a row is published? Choose - if it is not.", "OUTBOX_COLUMN_PUBLISHED_AT", g.writersTime, "-")
+	}
+
 	g.findings[s.column].Roles = "state"
 	g.findings[s.column].Evidence = s.evidence
 	g.result.StateColumns = append(g.result.StateColumns, s.column)

@@ -35,6 +35,7 @@ func (g *guesser) rejectWritersTime() {
 		return
 	}
 
+	g.writersTime = c.Name
 	g.unassign(PublishedAt, "is set in every sampled row")
 	g.warnUnless(PublishedAt.variable(), anyValue, "%s is set in every sampled row, so the application may set it on insert. "+
 		"Set OUTBOX_COLUMN_PUBLISHED_AT=%[1]s only if it is NULL until a row is published.", c.Name)
