@@ -111,6 +111,16 @@ func TestRowsThatHaveATopicButCannotBePublished(t *testing.T) {
 	}
 }
 
+// Each of the rows has a reason of its own, and they reach the limit for such warnings.
+func TestWarningsOfRowsDoNotHideATopic(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("ROUTER_PARTITION", "part"))
+	f.DB.Exec(t, "ALTER TABLE outbox ADD part int")
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic) VALUES ('Order', '1', 'Created', 'bad topic')")
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, part) SELECT 'Order', n, 'Created', -n FROM generate_series(1, 5) n")
+	warning(t, f.Doctor(t), `"bad topic"`)
+}
+
 // Rails writes an identity column to schema.rb as "default: nil".
 func TestRowIDThatHasLostItsIdentity(t *testing.T) {
 	t.Parallel()

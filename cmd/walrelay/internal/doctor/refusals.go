@@ -13,12 +13,13 @@ import (
 	"walrelay/router"
 )
 
-// maxRefusals limits the warnings, because each row can have a reason of its own.
+// maxRefusals limits the warnings of one check, because each row can have a reason of its own.
 const maxRefusals = 5
 
 // refusals warns of the reasons why sampled rows cannot be published, once for each.
 type refusals struct {
 	database *database
+	check    string
 	reasons  []string
 }
 
@@ -32,7 +33,7 @@ func (d *database) predictsFailure(row *advice.Row) bool {
 }
 
 // report takes an error of the decoder or the router.
-func (r *refusals) report(check string, err error) {
+func (r *refusals) report(err error) {
 	var reason string
 	var fix []Step
 	if unroutable, ok := errors.AsType[*router.Unroutable](err); ok {
@@ -51,7 +52,7 @@ func (r *refusals) report(check string, err error) {
 	if r.database.cfg.Relay.UsesDeadLetters() {
 		effect = "rows would be dead-lettered: "
 	}
-	r.database.warn(check, effect+reason, fix...)
+	r.database.warn(r.check, effect+reason, fix...)
 }
 
 // undecodableFix names the settings that map a column, or one of its JSON fields.

@@ -44,7 +44,8 @@ func (d *database) route(ctx context.Context) routes {
 
 	payload, _ := decoder.Locate(d.server.Columns, d.outbox.Columns.Payload)
 	found := routes{binary: payload >= 0 && d.server.Columns[payload].TypeOID == pgtype.ByteaOID}
-	refusals := refusals{database: d}
+	unroutable := refusals{database: d, check: check}
+	unpublishable := refusals{database: d, check: "rows"}
 	var rec router.Record
 	sample := advice.Sample{Outbox: &d.outbox, Server: d.server, Router: d.router, Format: identity.Format(cfg.Format), TopicColumns: r.Columns()}
 	warnings, err := sample.Check(ctx, d.conn, func(row *advice.Row) {
@@ -53,11 +54,11 @@ func (d *database) route(ctx context.Context) routes {
 		}
 
 		if err := r.Route(d.withoutContent(row.Event, sample.TopicColumns), &rec); err != nil {
-			refusals.report(check, err)
+			unroutable.report(err)
 			return
 		}
 		if d.predictsFailure(row) {
-			refusals.report("rows", row.Err)
+			unpublishable.report(row.Err)
 		}
 
 		if use := (schemaUse{rec.Topic, string(d.cfg.Kafka.Schemas.AppendRecordName(nil, &rec))}); !slices.Contains(found.schemas, use) {
