@@ -307,26 +307,37 @@ func (t *ownTables) report(found state.OwnTables) {
 		return
 	}
 
-	audit := src.outbox.Command("audit --since <time>")
-	remedy := "run " + audit + " to list the missing events, and " + src.outbox.Command("replay --event-id <ids>") + " to publish them; " + excludeTables
-	if src.outbox.AfterPublish == checkpoint.Delete {
-		remedy = "restore the table from a backup: with RELAY_AFTER_PUBLISH=delete, audit and replay cannot find its events; " + excludeTables
-	} else if src.outbox.AfterPublish == checkpoint.Keep {
-		remedy = "restore the table from a backup, or list the missing events with " + audit + " and insert them again; " + excludeTables
-	}
-
+	_, unwritten := src.deadLetters.Buffer.Counts() // these rows are still pending in the outbox
+	rows := max(0, src.deadLetters.Rows()-unwritten)
+	remedy := t.recoveryAdvice() + "; " + excludeTables
 	switch table := src.outbox.Table.DeadLetters().SQL(); {
 	case lettersSwapped:
+		if rows > 0 {
+			src.log.Warn("the former database had dead letters: if the new one lacks them, their events can be missing from Kafka",
+				"table", table, "rows", rows, "remedy", "if "+src.outbox.Command("dead-letter list")+" does not show them, "+t.recoveryAdvice())
+		}
 		src.deadLetters.SetRows(0)
 	case replaced(t.known.DeadLetters, found.DeadLetters):
-		_, unwritten := src.deadLetters.Buffer.Counts() // these rows are still pending in the outbox
 		t.dropped.WithLabelValues("dead_letter").Inc()
 		src.log.Error("the dead-letter table was dropped: the events that it held are missing from Kafka, and their keys are no longer blocked",
-			"table", table, "rows", max(0, src.deadLetters.Rows()-unwritten), "remedy", remedy)
+			"table", table, "rows", rows, "remedy", remedy)
 		src.deadLetters.SetRows(0)
 	case found.DeadLetters == 0 && installed:
 		src.log.Warn("the dead-letter table is missing: if it was dropped, the events that it held are missing from Kafka", "table", table, "remedy", remedy)
 	}
+}
+
+// recoveryAdvice says how to recover the events of lost dead letters.
+func (t *ownTables) recoveryAdvice() string {
+	o := &t.sources.outbox
+	audit := o.Command("audit --since <time>")
+	switch o.AfterPublish {
+	case checkpoint.Delete:
+		return "restore the table from a backup: with RELAY_AFTER_PUBLISH=delete, audit and replay cannot find its events"
+	case checkpoint.Keep:
+		return "restore the table from a backup, or list the missing events with " + audit + " and insert them again"
+	}
+	return "run " + audit + " to list the missing events, and " + o.Command("replay --event-id <ids>") + " to publish them"
 }
 
 // create creates a table. If PostgreSQL refuses, the relay runs without it.

@@ -12,7 +12,10 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-const swapWarning = "the database was replaced"
+const (
+	swapWarning          = "the database was replaced"
+	formerLettersWarning = "the former database had dead letters"
+)
 
 // swapDatabase restores a dump into a new database, and gives that the name of the fixture's. It returns the former database.
 func swapDatabase(t *testing.T, f *fixture.Fixture, dumpOptions ...string) *harness.Database {
@@ -56,6 +59,7 @@ func TestDatabaseSwappedUnderARunningRelay(t *testing.T) {
 	expect(t, f, "1 2")
 
 	logcheck.Absent(t, r.Log(), "table was dropped")
+	logcheck.Absent(t, r.Log(), formerLettersWarning)
 	if warnings, drops := logcheck.Count(t, r.Log(), swapWarning), r.Metric(t, "walrelay_tables_dropped_total"); warnings != 1 || drops != 0 {
 		t.Errorf("%d warnings of the swap and %v dropped tables, want 1 and 0", warnings, drops)
 	}
@@ -102,5 +106,20 @@ func TestSwappedDatabaseLacksATable(t *testing.T) {
 	fixture.Contains(t, r.Log(), swapWarning)
 	if drops := r.Metric(t, "walrelay_tables_dropped_total"); drops != 1 {
 		t.Errorf("%v tables are counted as dropped, want 1", drops)
+	}
+}
+
+// The row is marked as published in the copy too, so only an audit finds its event.
+func TestSwappedDatabaseLacksTheDeadLetters(t *testing.T) {
+	t.Parallel()
+	f, r := beforeSwap(t)
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic) VALUES ('Order', '2', 'Created', 'bad topic')")
+	f.Settled(t)
+
+	swapDatabase(t, f, "--exclude-table-data=outbox_dead_letter")
+	r.Await(t, formerLettersWarning)
+	fixture.Contains(t, r.Log(), "rows=1", "walrelay audit")
+	if drops := r.Metric(t, "walrelay_tables_dropped_total"); drops != 0 {
+		t.Errorf("%v tables are counted as dropped, want 0", drops)
 	}
 }
