@@ -18,6 +18,8 @@ func TestSlotDropIsAdvisedOnlyForAnErrorInTheWAL(t *testing.T) {
 	memory := func(version int, code, message string) error {
 		return &delivery.StreamError{Err: &pgconn.PgError{Code: code, Message: message}, Version: version}
 	}
+	largeRow := &delivery.StreamError{Version: 160009, Err: &pgconn.PgError{Code: "XX000", Message: "invalid memory alloc request size 1080000003",
+		Where: `slot "walrelay", output plugin "pgoutput", in the change callback, associated LSN 0/1B2F5A8`}}
 	for name, c := range map[string]struct {
 		err  error
 		want string
@@ -31,6 +33,7 @@ func TestSlotDropIsAdvisedOnlyForAnErrorInTheWAL(t *testing.T) {
 		"out of memory by a bug":      {memory(160009, "53200", "out of memory"), "upgrade"},
 		"allocation by a bug":         {memory(160009, "XX000", "invalid memory alloc request size 1585837200"), "upgrade"},
 		"corrupt WAL beside that bug": {memory(160009, "XX000", "could not map filenode"), "slot drop"},
+		"large row beside that bug":   {largeRow, "slot drop"},
 		"malformed stream":            {fmt.Errorf("decode: %w", &decoder.MalformedError{Kind: 'b'}), "slot drop"},
 	} {
 		got := adviseOnStuck(c.err, "", cost)
