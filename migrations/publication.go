@@ -49,23 +49,26 @@ func alteration(conn *pgx.Conn, o Options) slot.Alteration {
 	return slot.Alteration{Version: postgres.ServerVersion(conn.PgConn()), Table: o.Table.SQL()}
 }
 
-// lockForReuse takes the locks that m needs if it will add the table to an existing publication.
+// lockForReuse takes the locks that m needs if it will add the table to an existing publication, which a slot may read.
 func lockForReuse(ctx context.Context, conn *pgx.Conn, o Options, m Migration) error {
 	locks := alteration(conn, o).Locks()
 	if m.Version != publicationVersion || len(locks) == 0 {
 		return nil
 	}
 
-	var exists bool
-	if err := conn.QueryRow(ctx, "select exists (select from pg_publication where pubname = $1)", o.Publication).Scan(&exists); err != nil {
+	var mayBeRead bool
+	err := conn.QueryRow(ctx, `select exists (select from pg_publication where pubname = $1)
+		and exists (select from pg_replication_slots where database = current_database())`, o.Publication).Scan(&mayBeRead)
+	if err != nil {
 		return fmt.Errorf("look up the publication: %w", err)
 	}
-	if !exists {
+	if !mayBeRead {
 		return nil
 	}
 
-	if err := conn.PgConn().Exec(ctx, strings.Join(locks, "; ")).Close(); err != nil {
+	err = conn.PgConn().Exec(ctx, strings.Join(locks, "; ")).Close()
+	if postgres.IsLockTimeout(err) {
 		return fmt.Errorf("lock out the writers of %s (repeat the command after a lock timeout): %w", o.Table, err)
 	}
-	return nil
+	return explain(err, o)
 }

@@ -162,31 +162,20 @@ func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error
 
 // AwaitWriters waits for all currently running write transactions to end, and fails if that takes long.
 func (m *Manager) AwaitWriters(ctx context.Context, sql *pgx.Conn) error {
-	return awaitWriters(ctx, sql, m.Names.Slot())
-}
-
-func awaitWriters(ctx context.Context, sql *pgx.Conn, slot string) error {
 	writers, err := FindOpenWriters(ctx, sql)
 	if err != nil {
 		return err
 	}
 
-	for deadline := time.Now().Add(createTimeout); ; {
-		ended, err := writers.Ended(ctx)
-		if err != nil {
-			return err
-		}
-		if ended {
-			return nil
-		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("slot %q is not ready: a transaction whose rows it may lack has not ended within %v: %s", slot, createTimeout, blocker(ctx, sql))
-		}
-
-		if err := timing.Sleep(ctx, writerPoll); err != nil {
-			return err
-		}
+	ended, err := writers.await(ctx)
+	if err != nil {
+		return err
 	}
+	if !ended {
+		return fmt.Errorf("slot %q is not ready: a transaction whose rows it may lack has not ended within %v: %s",
+			m.Names.Slot(), createTimeout, blocker(ctx, sql))
+	}
+	return nil
 }
 
 // OpenWriters stands for the write transactions that were running at some moment.
@@ -206,6 +195,23 @@ func FindOpenWriters(ctx context.Context, conn *pgx.Conn) (OpenWriters, error) {
 func (w OpenWriters) Ended(ctx context.Context) (bool, error) {
 	oldest, err := readXID(ctx, w.conn, "pg_snapshot_xmin(pg_current_snapshot())")
 	return oldest > w.bound, err
+}
+
+// await reports whether all of the transactions end within createTimeout.
+func (w OpenWriters) await(ctx context.Context) (bool, error) {
+	for deadline := time.Now().Add(createTimeout); ; {
+		ended, err := w.Ended(ctx)
+		if err != nil {
+			return false, err
+		}
+		if ended || time.Now().After(deadline) {
+			return ended, nil
+		}
+
+		if err := timing.Sleep(ctx, writerPoll); err != nil {
+			return false, err
+		}
+	}
 }
 
 func readXID(ctx context.Context, conn *pgx.Conn, expression string) (xid uint64, err error) {

@@ -302,10 +302,29 @@ func (pl *Planner) create(ctx context.Context) error {
 	// The slot is not dropped automatically, because a relay may begin to read it meanwhile.
 	advice := "unless a relay already reads the slot, run " + pl.Outbox.Command("slot drop") + " " + pl.Slot + " and repeat this command"
 	pl.Log.Info("slot created; waiting for running write transactions, whose rows it may lack", "slot", pl.Slot, "if_interrupted", advice)
-	if err := awaitWriters(ctx, pl.Conn, pl.Slot); err != nil {
+	if err := pl.outwaitWriters(ctx); err != nil {
 		return fmt.Errorf("the slot exists, but may be incomplete (%s): %w", advice, err)
 	}
 	return nil
+}
+
+// outwaitWriters has no time limit, because giving up would leave a slot that may be incomplete.
+func (pl *Planner) outwaitWriters(ctx context.Context) error {
+	writers, err := FindOpenWriters(ctx, pl.Conn)
+	if err != nil {
+		return err
+	}
+
+	for {
+		ended, err := writers.await(ctx)
+		if err != nil {
+			return err
+		}
+		if ended {
+			return nil
+		}
+		pl.Log.Info("still waiting for a write transaction", "slot", pl.Slot, "waits_for", blocker(ctx, pl.Conn))
+	}
 }
 
 func (pl *Planner) createSlot(ctx context.Context) error {

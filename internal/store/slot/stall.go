@@ -53,6 +53,8 @@ LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid LEFT JOIN pg_stat_replicati
 	return f.explain(settings, a, postgres.ServerVersion(conn.PgConn())), nil
 }
 
+const spilledAdvice = "wait, because a restart decodes it again; split large transactions, above all those that write many events or large values"
+
 func (f *StallFinder) explain(settings Settings, a walsenderActivity, version int) Stall {
 	f.spilled = f.spilled || strings.HasPrefix(a.wait, "ReorderBuffer") || f.last != nil && a.spillBytes > f.last.spillBytes
 	f.last = &a
@@ -72,14 +74,18 @@ func (f *StallFinder) explain(settings Settings, a walsenderActivity, version in
 		}
 	case idle:
 	case (f.spilled || a.visible) && pgbugs.InvalidationGrowth.Affects(version):
+		remedy := "if the lag does not shrink, " + pgbugs.UpgradeAdvice(version) + ", and keep the slot"
+		if f.spilled {
+			remedy = "for a large transaction, " + spilledAdvice + "; " + remedy
+		}
 		return Stall{
 			Text:   "PostgreSQL is still decoding the WAL, because of a large transaction or a bug of this release: " + pgbugs.InvalidationGrowth.What,
-			Remedy: "if the lag does not shrink, " + pgbugs.UpgradeAdvice(version) + ", and keep the slot",
+			Remedy: remedy,
 		}
 	case f.spilled:
 		return Stall{
 			Text:   "PostgreSQL is decoding a large transaction, which it has spilled to disk, and later events wait for it",
-			Remedy: "wait, because a restart decodes it again; split large transactions, above all those that write many events or large values",
+			Remedy: spilledAdvice,
 		}
 	case a.visible:
 		return Stall{

@@ -43,6 +43,11 @@ func TestBusyWalsenderOfAReleaseWithTheMemoryBug(t *testing.T) {
 	if got := f.explain(Settings{}, walsenderActivity{visible: true, waitType: "Client"}, 160009); got != (Stall{}) {
 		t.Errorf("an idle walsender: %+v", got)
 	}
+
+	got := f.explain(Settings{}, walsenderActivity{visible: true, wait: "ReorderBufferRead"}, 160009)
+	if !strings.Contains(got.Remedy, "a restart decodes it again") || !strings.Contains(got.Remedy, "upgrade to PostgreSQL 16.") {
+		t.Errorf("a walsender that has spilled a transaction: %+v", got)
+	}
 }
 
 func TestHeadroomEndsWhereTheSlotIsOverItsLimit(t *testing.T) {

@@ -1,6 +1,7 @@
 package slot
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -80,16 +81,51 @@ func TestTableIsAddedWhileAWriterIsOpen(t *testing.T) {
 	expect(t, f, "1 2")
 }
 
+const recreateOutbox = "ALTER TABLE outbox RENAME TO old; CREATE TABLE outbox (LIKE old INCLUDING ALL); DROP TABLE old"
+
 // Each run of the migration that finds the publication empty adds the table to it.
 func TestRecreatedTableIsAddedWhileAWriterIsOpen(t *testing.T) {
 	f := keeping(t, minorRelease(t, "16.8"))
-	f.DB.Exec(t, "ALTER TABLE outbox RENAME TO old; CREATE TABLE outbox (LIKE old INCLUDING ALL); DROP TABLE old")
 	writer := f.DB.Connect(t)
+
+	// Without a slot, no stream can keep the old definition.
+	f.DB.Exec(t, recreateOutbox)
 	mustExec(t, writer, "BEGIN; "+insert(1))
+	fixture.Contains(t, f.Walrelay(t, 0, "migrate", "up"), "adds the table again")
+	mustExec(t, writer, "COMMIT")
+
+	f.Walrelay(t, 0, "slot", "create", "--yes")
+	f.DB.Exec(t, recreateOutbox)
+	mustExec(t, writer, "BEGIN; "+insert(2))
 	fixture.Contains(t, f.Walrelay(t, 1, "migrate", "up"), "repeat the command after a lock timeout")
 
 	mustExec(t, writer, "COMMIT")
 	fixture.Contains(t, f.Walrelay(t, 0, "migrate", "up"), "adds the table again")
+}
+
+func TestRecreatedTableOfAnotherOwnerIsExplained(t *testing.T) {
+	f := keeping(t, minorRelease(t, "16.8"))
+	f.Walrelay(t, 0, "slot", "create", "--yes")
+	f.DB.Exec(t, recreateOutbox)
+	f.DB.Exec(t, "CREATE ROLE migrator LOGIN; ALTER TABLE walrelay_migrations OWNER TO migrator; GRANT SELECT ON outbox TO migrator")
+
+	up := fixture.Command(t, append(f.Environ(), "DATABASE_URL="+strings.Replace(f.DB.URL(), "postgres@", "migrator@", 1)), "migrate", "up")
+	if code := up.Code(t); code != 1 {
+		t.Errorf("migrate up exited with %d, want 1", code)
+	}
+	fixture.Contains(t, up.Log(), "ownership of the table", "migrate print")
+}
+
+// The relay may be stopped for good, so the upgrade is not the only way out.
+func TestSlotOverItsLimitOnAReleaseWithTheMemoryBug(t *testing.T) {
+	f := auto(t, fixture.On(minorRelease(t, "16.9")), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
+	f.Walrelay(t, 0, "slot", "create", "--yes")
+	for range 6 { // 16 MiB segments
+		f.DB.Text(t, "SELECT pg_logical_emit_message(false, 'test', ''); SELECT pg_switch_wal()")
+	}
+
+	steps, _ := doctorsFix(t, f, "REPLICATION_MAX_RETAINED_WAL")
+	fixture.Contains(t, steps, "upgrade to PostgreSQL 16.", "as a last resort, walrelay slot drop")
 }
 
 // No lock on the outbox protects a change of the options, so the advice must lead out in another way.
@@ -133,6 +169,35 @@ func TestSlotCreateWaitsForOpenWriters(t *testing.T) {
 			t.Fatal(create.Log())
 		}
 		f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
+	}
+}
+
+// If the command gave up, it would leave a slot that may be incomplete, and that a second run refuses.
+func TestSlotCreateOutwaitsALongTransaction(t *testing.T) {
+	f := keeping(t, minorRelease(t, "15.7"))
+	begin := func() *pgx.Conn {
+		conn := f.DB.Connect(t)
+		mustExec(t, conn, "BEGIN; SELECT pg_current_xact_id()")
+		return conn
+	}
+
+	// PostgreSQL waits for two generations of transactions, and leaves the third open.
+	open := begin()
+	create := fixture.Command(t, f.Environ(), "slot", "create", "--yes")
+	for range 2 {
+		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1",
+			fmt.Sprintf("SELECT count(*) FROM pg_stat_activity WHERE %d = ANY (pg_blocking_pids(pid))", open.PgConn().PID()))
+		next := begin()
+		mustExec(t, open, "COMMIT")
+		open = next
+	}
+
+	fixture.Await(t, "the command names the transaction", func() bool {
+		return strings.Contains(create.Log(), fmt.Sprintf("pg_terminate_backend(%d)", open.PgConn().PID()))
+	})
+	mustExec(t, open, "COMMIT")
+	if create.Code(t) != 0 {
+		t.Fatal(create.Log())
 	}
 }
 
