@@ -138,7 +138,7 @@ func (p *BatchPublisher) WarnLocked() {
 		return
 	}
 	p.warned = time.Now()
-	p.table.Log.Warn("publishing is blocked: another transaction has locked published rows", "table", p.query.Table.String(),
+	p.table.Log.Warn("publishing is blocked: another transaction has locked published rows or the dead-letter table", "table", p.query.Table.String(),
 		"row", p.Unsettled[0].Row.ID(), "unsettled", len(p.Unsettled), "remedy", "end that transaction; see pg_stat_activity")
 }
 

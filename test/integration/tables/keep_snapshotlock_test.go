@@ -1,9 +1,11 @@
 package tables
 
 import (
+	"strings"
 	"testing"
 
 	"walrelay/test/harness/logcheck"
+	"walrelay/test/integration/fixture"
 )
 
 // A lock timeout aborts the transaction in which the snapshot writes its dead letters and its progress.
@@ -20,6 +22,7 @@ func TestSnapshotWaitsForALockedDeadLetterTable(t *testing.T) {
 	o.await("1", "SELECT count(*)"+waiting)
 	firstAttempt := o.DB.Text(t, "SELECT now()")
 	o.await("1", "SELECT count(*)"+waiting+" AND xact_start > '"+firstAttempt+"'")
+	fixture.Await(t, "the warning names the table", func() bool { return strings.Contains(relay.Log(), "or the dead-letter table") })
 	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
