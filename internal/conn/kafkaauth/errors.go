@@ -44,9 +44,10 @@ func isTLSAlert(err error) bool {
 	return ok && op.Op == "remote error"
 }
 
-// isAlertInPlaintext reports whether kgo has read a TLS alert in place of a response. That error has no type.
-func isAlertInPlaintext(err error) bool {
-	return err != nil && strings.Contains(err.Error(), "appear to be a tls alert record")
+// isOtherProtocol reports whether kgo has read something else than a response, such as a TLS alert, or the HTTP
+// error with which an ingress answers plaintext. That error has no type.
+func isOtherProtocol(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "invalid large response size")
 }
 
 // Explain diagnoses a failed first connection. hint is empty unless the error points to TLS or SASL.
@@ -98,7 +99,7 @@ func (c *Config) ProtocolHint(err error) string {
 			otherPort + "), or require authentication (KAFKA_SASL_MECHANISM) or a client certificate (KAFKA_TLS_CERT_FILE)"
 	case eof && c.SASL.Mechanism == "":
 		return "the listener may require TLS (set KAFKA_TLS=true) or require authentication (set KAFKA_SASL_MECHANISM)"
-	case eof, !c.TLS.Enabled && isAlertInPlaintext(err):
+	case eof, !c.TLS.Enabled && isOtherProtocol(err):
 		return "the listener probably requires TLS: set KAFKA_TLS=true, " + otherPort
 	}
 	return ""
