@@ -103,6 +103,11 @@ func TestUnreadableCheckpointIsAProblem(t *testing.T) {
 		if (problem != "") != c.problem || (hint != "") != c.problem || (err == nil) != c.problem {
 			t.Errorf("%s: got problem %q, hint %q and error %v", name, problem, hint, err)
 		}
+
+		isDamaged := c.answer.RecordBatches != nil || c.answer.ErrorCode == kerr.CorruptMessage.Code
+		if strings.Contains(hint, "delete the topic") != isDamaged {
+			t.Errorf("%s: got hint %q", name, hint)
+		}
 	}
 }
 

@@ -32,7 +32,7 @@ func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard 
 	key := c.transactionalID(shard)
 	value, err := peekCheckpoint(ctx, client, key)
 	if isLastingReadError(err) {
-		return fmt.Sprintf("topic %s cannot be read: %v", checkpointTopic, err), "see the log of the broker that leads its partition 0", nil
+		return fmt.Sprintf("topic %s cannot be read: %v", checkpointTopic, err), unreadableTopicHint(err), nil
 	}
 	if err != nil {
 		return "", "", err
@@ -47,10 +47,25 @@ func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard 
 // isLastingReadError reports whether a search for a checkpoint would fail again, for a reason other than a missing ACL.
 func isLastingReadError(err error) bool {
 	switch {
-	case errors.Is(err, errUndecodable), errors.Is(err, kerr.CorruptMessage): // only a producer can retry the latter
+	case isDamagedLog(err):
 		return true
 	case errors.Is(err, kerr.OffsetOutOfRange), errors.Is(err, kerr.TopicAuthorizationFailed): // a new search lists the offsets again
 		return false
 	}
 	return isPermanent(err)
+}
+
+// isDamagedLog reports whether the client or the broker has found a batch that it cannot read.
+func isDamagedLog(err error) bool {
+	return errors.Is(err, errUndecodable) || errors.Is(err, kerr.CorruptMessage) // only a producer can retry the latter
+}
+
+// unreadableTopicHint does not suggest a new transactional id, whose search would meet the same batch.
+func unreadableTopicHint(err error) string {
+	const hint = "see the log of the broker that leads its partition 0"
+	if !isDamagedLog(err) {
+		return hint
+	}
+	return hint + "; if no replica is intact, stop all relays that use exactly-once on this cluster, delete the topic, " +
+		"and start them again; they create it if their ACLs allow that, and may then publish their latest events again"
 }
