@@ -36,6 +36,7 @@ type cluster struct {
 	alive   int     // node id of a reachable broker
 	checked []topic // for the production checklist
 
+	unreachable     int // how many of the brokers
 	minISRCapped    bool
 	deadLetterTopic string // RELAY_DEAD_LETTER_TOPIC, unless events are routed to it too
 }
@@ -164,25 +165,24 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 	}
 
 	_, errs = c.ping(ctx, nodes)
-	unreachable := 0
 	for i, err := range errs {
 		b := c.brokers[i]
 		if err == nil {
 			c.alive = int(b.NodeID)
 		} else {
-			unreachable++
+			c.unreachable++
 			addr := net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
 			c.fail(check, fmt.Sprintf("broker %d is unreachable at its advertised address %s: %v", b.NodeID, addr, err),
 				do("start the broker, or set advertised.listeners to an address that this machine can reach"))
 		}
 	}
 
-	if unreachable == 0 {
+	if c.unreachable == 0 {
 		c.ok(check, "%s at %s", brokers(len(nodes)), shortList(addressesOf(c.brokers)))
 		c.ok("login", "%s", c.login())
 	}
 
-	return unreachable < len(nodes)
+	return c.unreachable < len(nodes)
 }
 
 // ping sends an empty metadata request to all the brokers concurrently.

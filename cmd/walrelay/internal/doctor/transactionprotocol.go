@@ -28,6 +28,10 @@ func (p transactionProtocol) upgradable() bool { return p.supported && !p.enable
 
 // readTransactionProtocol asks every broker, because they differ during an upgrade.
 func (c *cluster) readTransactionProtocol(ctx context.Context) transactionProtocol {
+	if c.unreachable > 0 {
+		return transactionProtocol{} // checkBrokers has reported them, and waited for those that hang
+	}
+
 	each := make([]transactionProtocol, len(c.brokers))
 	var group errgroup.Group
 	for i, b := range c.brokers {
@@ -40,7 +44,7 @@ func (c *cluster) readTransactionProtocol(ctx context.Context) transactionProtoc
 		})
 	}
 	if group.Wait() != nil {
-		return transactionProtocol{} // checkBrokers reports an unreachable broker
+		return transactionProtocol{}
 	}
 
 	all := transactionProtocol{supported: true, enabled: true, checksMarkers: true}

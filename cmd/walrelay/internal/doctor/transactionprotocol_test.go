@@ -1,8 +1,10 @@
 package doctor
 
 import (
+	"errors"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -54,5 +56,34 @@ func TestTransactionProtocol(t *testing.T) {
 				t.Errorf("the ok line has the risk: %t, and there is a warning: %t, in %+v", risk, warns, findings)
 			}
 		})
+	}
+}
+
+// Each request to a broker that hangs would take requestTimeout.
+func TestUnreachableBrokerIsNotAskedForItsProtocol(t *testing.T) {
+	brokers, err := kfake.NewCluster(kfake.NumBrokers(2))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer brokers.Close()
+
+	var requests atomic.Int64
+	brokers.ControlKey(kmsg.ApiVersions.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+		brokers.KeepControl()
+		if brokers.CurrentNode() == 0 {
+			return nil, nil, false
+		}
+		requests.Add(1)
+		return nil, errors.New("the broker is down"), true
+	})
+
+	c := &checker{shared: new(shared), found: func(Finding) {}}
+	c.cfg.Kafka.Brokers = brokers.ListenAddrs()[:1]
+	defer c.shared.close()
+
+	kafka := c.connectKafka(t.Context())
+	before := requests.Load()
+	if protocol := kafka.readTransactionProtocol(t.Context()); protocol.safe() || requests.Load() != before {
+		t.Errorf("got %+v after %d further requests", protocol, requests.Load()-before)
 	}
 }
