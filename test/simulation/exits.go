@@ -121,7 +121,7 @@ func (w *world) failedSince(p *process, since time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	stalled := slices.ContainsFunc(w.stalls, func(s stall) bool { return s.host == p.host && s.to.After(since) })
-	return inGap || stalled || slices.ContainsFunc(failures, since.Before)
+	return inGap || stalled || w.brokenInits[p.host].After(since) || slices.ContainsFunc(failures, since.Before)
 }
 
 // hadDeadLettersSince reports whether a dead letter has waited at any time since then.

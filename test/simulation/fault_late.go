@@ -75,7 +75,7 @@ func (w *world) deliver(late *heldRequest) {
 }
 
 // intercept returns the late requests that overtake a frame, and whether the frame is held itself.
-func (w *world) intercept(frame []byte, broker string) (due []*heldRequest, held bool) {
+func (w *world) intercept(frame []byte, host, broker string) (due []*heldRequest, held bool) {
 	key := kmsg.Key(binary.BigEndian.Uint16(frame[4:]))
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -92,6 +92,10 @@ func (w *world) intercept(frame []byte, broker string) (due []*heldRequest, held
 				due = append(due, late)
 			}
 		}
+	}
+
+	if held && key == kmsg.InitProducerID { // the relay resends the other requests, even while it stops
+		w.brokenInits[host] = time.Now()
 	}
 	return due, held
 }
@@ -125,7 +129,7 @@ func (c *lateConn) Read(p []byte) (int, error) {
 		return 0, err
 	}
 
-	due, held := c.w.intercept(frame, c.LocalAddr().String())
+	due, held := c.w.intercept(frame, hostOf(c.RemoteAddr().String()), c.LocalAddr().String())
 	for _, late := range due {
 		c.w.deliver(late)
 	}

@@ -67,3 +67,19 @@ func TestStopDuringResentCommit(t *testing.T) {
 		}
 	}
 }
+
+// franz-go does not resend the request for the new epoch, and a stopping relay starts no further session (seed 2154061458).
+func TestStopDuringFailedRenewal(t *testing.T) {
+	const s, ms = time.Second, time.Millisecond
+	r := mustPass(t, Plan{Setup: lateSetup(true), Steps: []Step{
+		{At: s, Do: Write{Seed: 1, Rows: 6, Keys: 5}},
+		{At: 8 * s, Do: LateRequest{Key: kmsg.EndTxn, Before: kmsg.Produce, N: 2, For: 5 * s}},
+		{At: 8 * s, Do: LateRequest{Key: kmsg.InitProducerID, Before: kmsg.Produce, N: 2, For: s / 2}},
+		{At: 8 * s, Do: Write{Seed: 2, Rows: 6, Keys: 5}},
+		{At: 8*s + 45*ms, Do: Write{Seed: 3, Rows: 6, Keys: 5}},
+		{At: 8*s + 50*ms, Do: Term{Relay: 0, Timeout: 12 * s, Down: s}},
+	}})
+	if !strings.Contains(r.Log, "ended: stopped before everything in flight was confirmed") {
+		t.Errorf("the renewal has not failed during the shutdown\n%s", r.Log)
+	}
+}

@@ -21,8 +21,9 @@ type timeline struct {
 	gaps         []gap
 	pauses       []pause
 	stalls       []stall
-	stateLocks   []interval // walrelay_state was locked
-	epochResets  []interval // brokers returned errors after which the client resets its producer epoch
+	brokenInits  map[string]time.Time // by host: when a LateRequest last broke the connection of its InitProducerID
+	stateLocks   []interval           // walrelay_state was locked
+	epochResets  []interval           // brokers returned errors after which the client resets its producer epoch
 
 	history      pgfake.History // as of the final check
 	finalLSN     pglogrepl.LSN  // the slots must confirm it; only remainingSlotWork uses it
