@@ -49,24 +49,23 @@ func alteration(conn *pgx.Conn, o Options) slot.Alteration {
 	return slot.Alteration{Version: postgres.ServerVersion(conn.PgConn()), Table: o.Table.SQL()}
 }
 
-// lockForReuse takes the locks that m needs if it will add the table to an existing publication, which a slot may read.
+// lockForReuse takes the locks that m needs if it will add the table to an existing publication. It does so even if
+// the database has no slot, because one can be created while the migration waits for its own lock.
 func lockForReuse(ctx context.Context, conn *pgx.Conn, o Options, m Migration) error {
 	locks := alteration(conn, o).Locks()
 	if m.Version != publicationVersion || len(locks) == 0 {
 		return nil
 	}
 
-	var mayBeRead bool
-	err := conn.QueryRow(ctx, `select exists (select from pg_publication where pubname = $1)
-		and exists (select from pg_replication_slots where database = current_database())`, o.Publication).Scan(&mayBeRead)
-	if err != nil {
+	var exists bool
+	if err := conn.QueryRow(ctx, "select exists (select from pg_publication where pubname = $1)", o.Publication).Scan(&exists); err != nil {
 		return fmt.Errorf("look up the publication: %w", err)
 	}
-	if !mayBeRead {
+	if !exists {
 		return nil
 	}
 
-	err = conn.PgConn().Exec(ctx, strings.Join(locks, "; ")).Close()
+	err := conn.PgConn().Exec(ctx, strings.Join(locks, "; ")).Close()
 	if postgres.IsLockTimeout(err) {
 		return fmt.Errorf("lock out the writers of %s (repeat the command after a lock timeout): %w", o.Table, err)
 	}

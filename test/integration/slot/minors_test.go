@@ -86,17 +86,9 @@ const recreateOutbox = "ALTER TABLE outbox RENAME TO old; CREATE TABLE outbox (L
 // Each run of the migration that finds the publication empty adds the table to it.
 func TestRecreatedTableIsAddedWhileAWriterIsOpen(t *testing.T) {
 	f := keeping(t, minorRelease(t, "16.8"))
+	f.DB.Exec(t, recreateOutbox)
 	writer := f.DB.Connect(t)
-
-	// Without a slot, no stream can keep the old definition.
-	f.DB.Exec(t, recreateOutbox)
 	mustExec(t, writer, "BEGIN; "+insert(1))
-	fixture.Contains(t, f.Walrelay(t, 0, "migrate", "up"), "adds the table again")
-	mustExec(t, writer, "COMMIT")
-
-	f.Walrelay(t, 0, "slot", "create", "--yes")
-	f.DB.Exec(t, recreateOutbox)
-	mustExec(t, writer, "BEGIN; "+insert(2))
 	fixture.Contains(t, f.Walrelay(t, 1, "migrate", "up"), "repeat the command after a lock timeout")
 
 	mustExec(t, writer, "COMMIT")
@@ -105,7 +97,6 @@ func TestRecreatedTableIsAddedWhileAWriterIsOpen(t *testing.T) {
 
 func TestRecreatedTableOfAnotherOwnerIsExplained(t *testing.T) {
 	f := keeping(t, minorRelease(t, "16.8"))
-	f.Walrelay(t, 0, "slot", "create", "--yes")
 	f.DB.Exec(t, recreateOutbox)
 	f.DB.Exec(t, "CREATE ROLE migrator LOGIN; ALTER TABLE walrelay_migrations OWNER TO migrator; GRANT SELECT ON outbox TO migrator")
 
