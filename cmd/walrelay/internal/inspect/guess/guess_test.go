@@ -267,6 +267,7 @@ func TestTimeThatTheWriterMaySet(t *testing.T) {
 		{[]string{"produced_at timestamp | seen=a", "archived_at timestamp | only=(archived_at~IS~NULL)"}, "# " + setting + "produced_at | archived_at | -"},
 		{[]string{"produced_at timestamp | seen=a", "sent boolean | notnull"}, "# " + setting + "produced_at | -"},
 		{[]string{"produced_at timestamp | seen=a", "status text | notnull default='pending' seen=produced"}, "# " + setting + "produced_at | -"},
+		{[]string{"produced_at timestamp | seen=a", "sent boolean | notnull", "published_at timestamp | notnull"}, setting + "-"},
 		{[]string{"produced_at timestamp"}, setting + "produced_at"},
 		{[]string{"produced_at timestamp | seen=a,NULL"}, setting + "produced_at"},
 		{[]string{"emitted_at timestamp | seen=a only=(emitted_at~IS~NULL)"}, setting + "emitted_at"},
@@ -288,7 +289,8 @@ func TestAggregateIDWithoutValues(t *testing.T) {
 		{[]string{"source_id bigint | seen=NULL", "message_key text | seen=a"}, "-"},
 		{[]string{"source_id bigint | seen=NULL,1", "message_key text | seen=a,b"}, "source_id"},
 		{[]string{"source_id bigint | seen=NULL", "message_key text | seen=NULL"}, "source_id"}, // newer rows may have only source_id
-		{[]string{"source_id bigint | seen=NULL,NULL", "message_key text | seen=a,NULL"}, "source_id"},
+		{[]string{"source_id bigint | seen=NULL,NULL", "message_key text | seen=a,NULL"}, "-"},
+		{[]string{"source_id bigint | seen=NULL,NULL", "message_key text | seen=a,NULL", "topic text | notnull seen=a,b"}, "source_id"},
 		{[]string{"source_id bigint", "message_key text"}, "source_id"},
 		{[]string{"source_id bigint | seen=NULL"}, "source_id"},
 		{[]string{"source_id bigint | seen=NULL", "message_key text | unique seen=a"}, "source_id"},

@@ -18,15 +18,18 @@ func (g *guesser) rejectUniqueKey() {
 	g.unassign(PartitionKey, "could also be the key")
 }
 
-// rejectNullAggregateID unmaps a guessed aggregate id that no sampled row has, if all of them have another key.
+// rejectNullAggregateID unmaps a guessed aggregate id that no sampled row has, if another column provides the key.
 // Such rows could not be decoded. A column with the default name is no guess.
 func (g *guesser) rejectNullAggregateID() {
 	c := g.columnFor(AggregateID)
 	if _, fixed := g.library.roles[AggregateID]; fixed || c.Name == AggregateID.Default() {
 		return
 	}
-	if g.canBeNull(PartitionKey) || len(c.Seen) == 0 || len(c.samples()) > 0 {
+	if len(c.Seen) == 0 || len(c.samples()) > 0 || len(g.columnFor(PartitionKey).samples()) == 0 {
 		return
+	}
+	if g.canBeNull(PartitionKey) && !g.canBeNull(Topic) {
+		return // a row with a topic needs no aggregate id, and newer rows may have no other key
 	}
 
 	g.unassign(AggregateID, "is NULL in every sampled row")
