@@ -62,10 +62,9 @@ func isDamagedLog(err error) bool {
 
 // unreadableTopicHint does not suggest a new transactional id, whose search would meet the same batch.
 func unreadableTopicHint(err error) string {
-	const hint = "see the log of the broker that leads its partition 0"
 	if !isDamagedLog(err) {
-		return hint
+		return "see the log of the broker that leads its partition 0"
 	}
-	return hint + "; if no replica is intact, stop all relays that use exactly-once on this cluster, delete the topic, " +
-		"and start them again; they create it if their ACLs allow that, and may then publish their latest events again"
+	return "the topic's data is damaged: stop all relays that use exactly-once on this cluster, delete the topic, and start them again; " +
+		"they create it if their ACLs allow that, and may then publish their latest events again"
 }
