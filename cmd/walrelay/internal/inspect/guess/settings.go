@@ -142,8 +142,7 @@ func (g *guesser) stateSettings() []Setting {
 		return all
 	}
 
-	// Beside a status, the relay starts without an answer, and would then write to a column with the default name.
-	if _, hasDefault := g.table.column(PublishedAt.Default()); g.writersTime != "" && !hasDefault {
+	if g.writersTime != "" {
 		add("Is this column NULL until a row is published? Choose - if it is not.", "OUTBOX_COLUMN_PUBLISHED_AT", g.writersTime, "-")
 	}
 

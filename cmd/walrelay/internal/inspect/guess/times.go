@@ -27,6 +27,9 @@ func (g *guesser) rejectWritersTime() {
 	if _, fixed := g.library.roles[PublishedAt]; fixed {
 		return
 	}
+	if _, exists := g.table.column(PublishedAt.Default()); exists {
+		return // without an answer, the relay would use that column, although it does not fit
+	}
 
 	c := g.columnFor(PublishedAt)
 	name := normalise(c.Name)
