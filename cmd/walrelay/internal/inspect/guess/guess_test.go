@@ -290,8 +290,8 @@ func TestAggregateIDWithoutValues(t *testing.T) {
 		{[]string{"source_id bigint | seen=NULL", "message_key text | seen=a"}, "-"},
 		{[]string{"source_id bigint | seen=NULL,1", "message_key text | seen=a,b"}, "source_id"},
 		{[]string{"source_id bigint | seen=NULL", "message_key text | seen=NULL"}, "source_id"}, // newer rows may have only source_id
-		{[]string{"source_id bigint | seen=NULL,NULL", "message_key text | seen=a,NULL"}, "-"},
-		{[]string{"source_id bigint | seen=NULL,NULL", "message_key text | seen=a,NULL", "topic text | notnull seen=a,b"}, "source_id"},
+		{[]string{"source_id bigint | seen=NULL,NULL", "message_key text | seen=a,NULL"}, "source_id"},
+		{[]string{"source_id bigint | seen=NULL", "message_key text | seen=a", "topic text | notnull seen=a"}, "source_id"},
 		{[]string{"source_id bigint", "message_key text"}, "source_id"},
 		{[]string{"source_id bigint | seen=NULL"}, "source_id"},
 		{[]string{"source_id bigint | seen=NULL", "message_key text | unique seen=a"}, "source_id"},

@@ -25,11 +25,13 @@ func (g *guesser) rejectNullAggregateID() {
 	if _, fixed := g.library.roles[AggregateID]; fixed || c.Name == AggregateID.Default() {
 		return
 	}
-	if len(c.Seen) == 0 || len(c.samples()) > 0 || len(g.columnFor(PartitionKey).samples()) == 0 {
+	if len(c.Seen) == 0 || len(c.samples()) > 0 {
 		return
 	}
-	if g.canBeNull(PartitionKey) && !g.canBeNull(Topic) {
-		return // a row with a topic needs no aggregate id, and newer rows may have no other key
+
+	// The sample has the oldest rows, and newer ones may have no other key. A row with a topic needs no aggregate id.
+	if g.canBeNull(PartitionKey) || !g.canBeNull(Topic) {
+		return
 	}
 
 	g.unassign(AggregateID, "is NULL in every sampled row")
