@@ -44,7 +44,7 @@ func isTLSAlert(err error) bool {
 	return ok && op.Op == "remote error"
 }
 
-// isOtherProtocol reports whether kgo has read something else than a response, such as a TLS alert, or the HTTP
+// isOtherProtocol reports whether kgo has read something other than a response, such as a TLS alert, or the HTTP
 // error with which an ingress answers plaintext. That error has no type.
 func isOtherProtocol(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "invalid large response size")
