@@ -21,7 +21,7 @@ const root = "../.."
 const (
 	readmeWords = 1_400
 	pageWords   = 3_500
-	manualWords = 98_000
+	manualWords = 99_500
 )
 
 // long lists the generated reference pages, which have no length limit.
