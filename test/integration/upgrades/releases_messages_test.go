@@ -86,7 +86,7 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 func TestMessageRecordOfARelease(t *testing.T) {
 	t.Parallel()
 	for _, released := range []program{
-		fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, twelfthRelease, latestRelease,
+		fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, twelfthRelease, thirteenthRelease, latestRelease,
 	} {
 		t.Run(string(released), func(t *testing.T) { testMessageRecord(t, released) })
 	}

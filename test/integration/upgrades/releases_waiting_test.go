@@ -1,6 +1,7 @@
 package upgrades
 
 import (
+	"slices"
 	"testing"
 
 	"walrelay/test/harness/oracle"
@@ -31,7 +32,7 @@ func testWaitingRows(t *testing.T, released program) {
 				awaitWaiting(t, f, "> 100", "letter_reason = 'paused'")
 				if after == current && s.migrated {
 					current.command(t, f, "migrate", "up")
-					if released == tenthRelease || released == eleventhRelease || released == twelfthRelease || released == latestRelease {
+					if slices.Contains([]program{tenthRelease, eleventhRelease, twelfthRelease, thirteenthRelease, latestRelease}, released) {
 						released.command(t, f, "migrate", "up") // as the init container of a replica that is not yet upgraded does
 					}
 					commit(t, w, "a") // the released version writes to the migrated table
