@@ -166,7 +166,8 @@ groups:
           runbook: docs/operate/runbook.md#outboxrecordswaitfortopic
 
       - alert: OutboxFallbackToPolling
-        expr: max by (namespace, job, pipeline) (walrelay_fallback) == 1
+        # The metric is 0 during each attempt to stream, which must not restart the 30 minutes.
+        expr: max by (namespace, job, pipeline) (max_over_time(walrelay_fallback[5m])) == 1
         for: 30m
         labels: {severity: warning}
         annotations:

@@ -330,7 +330,21 @@ tests:
               summary: The relay of shop cannot stream and has been polling for 30 minutes
               description: 'For the cause and the fix, run: walrelay status'
               runbook: docs/operate/runbook.md#outboxfallbacktopolling
-      - {eval_time: 45m, alertname: OutboxFallbackToPolling}
+      - {eval_time: 47m, alertname: OutboxFallbackToPolling}
+
+  - name: OutboxFallbackToPolling outlasts the attempts to stream
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_fallback{job="shop"}', values: '1+0x9 0 1+0x9 0 0 0 1+0x9 0 0'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: OutboxFallbackToPolling
+        exp_alerts:
+          - exp_labels: {job: shop, severity: warning}
+            exp_annotations:
+              summary: The relay of shop cannot stream and has been polling for 30 minutes
+              description: 'For the cause and the fix, run: walrelay status'
+              runbook: docs/operate/runbook.md#outboxfallbacktopolling
 
   - name: OutboxPauseForgotten fires for the affected job only, and resolves
     interval: 1m
