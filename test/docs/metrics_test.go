@@ -168,4 +168,12 @@ func TestServedMetricsAreInTheReference(t *testing.T) {
 			t.Errorf("%s lacks this metric of the relay:\n%s", metricsPage, m.row())
 		}
 	}
+
+	// The Kafka client also registers metrics that it never records.
+	needsAnotherEvent := regexp.MustCompile(`_(errors|disconnects|fetch_bytes)_total$`)
+	for _, row := range regexp.MustCompile(`(?m)^\| .(walrelay_kafka_\w+)`).FindAllStringSubmatch(page, -1) {
+		if name := row[1]; !needsAnotherEvent.MatchString(name) && !strings.Contains(served, "# TYPE "+name+" ") {
+			t.Errorf("%s lists %s, which the relay does not serve", metricsPage, name)
+		}
+	}
 }

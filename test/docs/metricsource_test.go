@@ -150,6 +150,9 @@ func (l *collectorList) Register(c prometheus.Collector) error {
 	return nil
 }
 
+// The Kafka client registers its histograms and these counters, but records them only with options that the sink does not pass.
+var optionalClientMetric = regexp.MustCompile(`^walrelay_kafka_(\w+_seconds|(fetch|produce)_(batches|compressed_bytes|records)_total)$`)
+
 // registeredMetrics returns the metrics of a relay with the default settings.
 func registeredMetrics(t *testing.T) (all []metric) {
 	cfg, _, err := config.Load([]string{"DATABASE_URL=postgres://walrelay@db.invalid/shop", "KAFKA_BROKERS=kafka.invalid:9092"})
@@ -179,7 +182,9 @@ func registeredMetrics(t *testing.T) (all []metric) {
 		for d := range descriptors {
 			m := describedMetric(t, d)
 			m.kind = collectorKind(c)
-			all = append(all, m)
+			if !optionalClientMetric.MatchString(m.name) {
+				all = append(all, m)
+			}
 		}
 	}
 	return all
