@@ -53,6 +53,12 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 		r.expired += " AND " + state
 	}
 
+	if server.Model.SkipsZeroTime() { // such a row was never sent, and an operator can still make it pending
+		sent := " AND (" + server.Model.ZeroTimeSQL() + ") IS NOT TRUE"
+		r.published += sent
+		r.expired += sent
+	}
+
 	return r, err
 }
 

@@ -31,12 +31,19 @@ func (m Model) SkipsZeroTime() bool {
 	})
 }
 
-// ZeroTimeSQL returns the condition that a row is not pending because its published_at is a zero time.
+// ZeroTimeSQL returns the condition that a row would be pending, if its published_at were not a zero time.
 func (m Model) ZeroTimeSQL() string {
 	if !m.SkipsZeroTime() {
 		return "false"
 	}
-	return postgres.Ident(m.publishedAt) + " < '0002-01-01'"
+
+	condition := postgres.Ident(m.publishedAt) + " < '0002-01-01'"
+	for _, c := range m.pending {
+		if c.Name != m.publishedAt {
+			condition += " AND " + m.inStatusSQL(c, "")
+		}
+	}
+	return condition
 }
 
 // HasZeroTime reports whether one of the newest rows satisfies ZeroTimeSQL.
