@@ -24,7 +24,7 @@ const (
 // job is one process. Its selection names the tests that it runs.
 type job struct {
 	selection
-	subtests string // a pattern; empty for all
+	wanted pattern // selects among their subtests
 }
 
 // String is unique within a run.
@@ -66,11 +66,8 @@ func (j job) arguments() []string {
 	}
 
 	if j.pkg != nil {
-		pattern := "^(" + strings.Join(j.tests, "|") + ")$"
-		if j.subtests != "" {
-			pattern += "/" + j.subtests
-		}
-		args = append([]string{j.binary(), "-test.v", "-test.paniconexit0", "-test.timeout=" + limit.String(), "-test.run=" + pattern}, j.flags...)
+		tests := j.wanted.restrictedTo(j.tests)
+		args = append([]string{j.binary(), "-test.v", "-test.paniconexit0", "-test.timeout=" + limit.String(), "-test.run=" + tests}, j.flags...)
 		if j.separately {
 			args = append(args, "-test.parallel=4")
 		}

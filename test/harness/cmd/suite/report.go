@@ -184,7 +184,24 @@ func (r *report) finish(omitted []string) error {
 	if len(r.mu.results) != r.mu.expected {
 		errs = append(errs, fmt.Errorf("only %d of %d jobs have ended", len(r.mu.results), r.mu.expected))
 	}
+	if matchedNoSubtest(r.mu.results) {
+		errs = append(errs, errors.New("-run matches no subtest"))
+	}
 	return errors.Join(errs...)
+}
+
+// matchedNoSubtest reports whether -run has excluded all subtests in every job, for which go test only warns.
+func matchedNoSubtest(results []result) (none bool) {
+	for _, r := range results {
+		if r.pkg == nil {
+			continue
+		}
+		if !strings.Contains(r.output, "testing: warning: no tests to run") {
+			return false
+		}
+		none = true
+	}
+	return none
 }
 
 // printCostliest lists the jobs that took the most CPU time, because CI does not keep the file of times.

@@ -144,7 +144,6 @@ func TestOneMachineLeavesAFixedList(t *testing.T) {
 
 func TestChoose(t *testing.T) {
 	all := []string{"TestA", "TestB", "TestC"}
-	everything := regexp.MustCompile("")
 	for _, c := range []struct {
 		s       selection
 		pattern string
@@ -155,12 +154,12 @@ func TestChoose(t *testing.T) {
 		{selection{passed: []string{"TestA", "TestOfAnotherSystem"}}, "", "TestB TestC"},
 		{selection{tests: []string{"TestA", "TestB"}}, "B|C", "TestB"},
 	} {
-		if got, err := c.s.choose(all, regexp.MustCompile(c.pattern)); err != nil || strings.Join(got, " ") != c.want {
+		if got, err := c.s.choose(all, mustParse(t, c.pattern)); err != nil || strings.Join(got, " ") != c.want {
 			t.Errorf("got %v, %v; want %s", got, err, c.want)
 		}
 	}
 
-	if _, err := (selection{pkg: &testPackage{}, tests: []string{"TestRenamed"}}).choose(all, everything); err == nil {
+	if _, err := (selection{pkg: &testPackage{}, tests: []string{"TestRenamed"}}).choose(all, nil); err == nil {
 		t.Error("a test that does not exist was accepted")
 	}
 }
