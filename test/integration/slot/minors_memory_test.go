@@ -3,12 +3,12 @@ package slot
 import (
 	"fmt"
 	"os/exec"
-	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -67,7 +67,5 @@ func TestStreamOutOfMemoryIsRetriedWithoutPolling(t *testing.T) {
 func expectUpgradeAdvice(t *testing.T, r *fixture.Relay) {
 	t.Helper()
 	fixture.Contains(t, r.Log(), "out of memory", "upgrade to PostgreSQL 16.")
-	if strings.Contains(r.Log(), "slot drop") {
-		t.Error("the relay advises dropping the slot")
-	}
+	logcheck.Absent(t, r.Log(), "slot drop")
 }

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -127,9 +128,7 @@ func TestAdviceForAChangeOfTheOptions(t *testing.T) {
 	alterPublication(t, f, "ALTER PUBLICATION {p} SET (publish = 'insert, truncate')")
 	r.Await(t, "publication was redefined")
 	fixture.Contains(t, r.Log(), "restart the relay", "upgrade to PostgreSQL 16.")
-	if strings.Contains(r.Log(), "none after") {
-		t.Error("the warning says that nothing needs doing")
-	}
+	logcheck.Absent(t, r.Log(), "none after a single ALTER PUBLICATION") // that remedy says that nothing needs doing
 	stop(t, f, r)
 
 	alterPublication(t, f, "ALTER PUBLICATION {p} SET (publish = 'truncate')")
@@ -201,8 +200,7 @@ func TestReleaseThatCannotStreamIsNamed(t *testing.T) {
 
 	steps, _ := doctorsFix(t, f, "streaming needs 14.2")
 	for _, text := range []string{r.Log(), steps} {
-		if !strings.Contains(text, "upgrade to PostgreSQL 14.") || strings.Contains(text, "pooler") {
-			t.Errorf("the release is not named as the cause:\n%s", text)
-		}
+		fixture.Contains(t, text, "upgrade to PostgreSQL 14.")
+		logcheck.Absent(t, text, "pooler")
 	}
 }
