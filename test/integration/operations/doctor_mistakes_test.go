@@ -49,8 +49,8 @@ var mistakes = []mistake{
 	{name: "misspelt table", env: map[string]string{"OUTBOX_TABLE": "outbx"},
 		want: "fail  table", contains: "public.outbox looks like an outbox"},
 	{name: "a trigger rejects the update", sql: []string{`CREATE FUNCTION frozen() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'events are final'; END $$;
-		CREATE TRIGGER frozen BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION frozen()`},
-		want: "fail  triggers", contains: "events are final", cleanup: "DROP FUNCTION frozen CASCADE"},
+		CREATE TRIGGER frozen BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION frozen()`, insertOrder},
+		want: "fail  triggers", contains: "events are final", cleanup: "DROP FUNCTION frozen CASCADE; UPDATE outbox SET published_at = now()"},
 	{name: "another publication requires a replica identity",
 		sql:  []string{"ALTER TABLE outbox REPLICA IDENTITY NOTHING; CREATE PUBLICATION other FOR TABLE outbox"},
 		want: "fail  triggers", contains: "replica identity", cleanup: "DROP PUBLICATION other; ALTER TABLE outbox REPLICA IDENTITY DEFAULT"},
