@@ -17,6 +17,7 @@ import (
 
 // rowConditions holds the SQL conditions that apply OUTBOX_RETENTION to a row with the alias o.
 type rowConditions struct {
+	pending   string // written so that the index on pending rows can serve it
 	published string
 	recent    string // published or discarded within the retention period
 	expired   string // published before the retention period
@@ -43,6 +44,7 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 	since := fmt.Sprintf("statement_timestamp() - make_interval(secs => %g)", keep.Seconds())
 	r.info = server
 	r.integerID = server.Model.HasIntegerID()
+	r.pending = server.Model.PendingSQL("o")
 	r.published = at + " IS NOT NULL"
 	r.recent = at + " >= " + since
 	r.expired = at + " < " + since + o.GuardSQL("AND")
@@ -134,8 +136,11 @@ WITH old AS MATERIALIZED (
 SELECT (SELECT count(*) FROM gone), greatest(pg_relation_size({oid}), (SELECT max(pg_relation_size(relid)) FROM pg_partition_tree({oid})))
 	/ current_setting('block_size')::bigint`
 
-// minPages is the number of heap pages that one DELETE scans while it finds many expired rows.
-const minPages = 32
+// The numbers of heap pages that one DELETE scans.
+const (
+	minPages = 32   // while it finds many expired rows
+	maxPages = 8192 // 64 MiB
+)
 
 // deleteByPage scans the whole table, for ids that do not indicate age. It widens the page range
 // while few rows are expired.

@@ -19,17 +19,19 @@ const (
 	// avoids a new scan for each attempt if the drop keeps timing out on its lock.
 	scanValidity = 10 * time.Minute
 
-	maxPages = 8192 // pages that one statement scans: 64 MiB
+	// rescanInterval is the time between the scans of a partition with a row that is neither pending nor published.
+	rescanInterval = time.Hour
 )
 
 // expired caches facts about a partition whose day ended before the retention period.
 type expired struct {
-	due       time.Time // the partition has an unexpired row until at least this time
+	due       time.Time // the partition is not checked again before this time
 	scannedAt time.Time // server time at which a scan found all rows expired
-	logged    bool      // the relay has logged that pending rows prevent the drop
+	recheck   string    // of that scan
+	logged    bool      // the relay has logged that unpublished rows prevent the drop
 }
 
-// drop drops expired partitions, oldest first.
+// drop drops expired partitions, oldest first. It keeps the last one, without which the table would no longer count as daily.
 func (p *partitions) drop(ctx context.Context, conn *pgx.Conn, l *layout) error {
 	var past []partition
 	known := map[uint32]*expired{}
@@ -44,27 +46,45 @@ func (p *partitions) drop(ctx context.Context, conn *pgx.Conn, l *layout) error 
 	slices.SortFunc(past, func(a, b partition) int { return a.end.Compare(b.end) })
 
 	for _, day := range past {
-		if !p.isLeader() {
+		if !p.isLeader() || len(l.days) == 1 {
 			return nil
+		}
+		if err := p.dropping.postponed(l.now); err != nil {
+			return err
 		}
 
 		removed, err := p.dropIfExpired(ctx, conn, l, day)
 		switch {
 		case postgres.IsTimeout(err):
 			p.log.Debug("partition is in use; the drop will be retried", "partition", day.table, "error", err)
-			return nil // dropping any other partition needs the same lock on the parent table
+			return p.dropping.add(l.now, p.explainDropTimeout(day, err)) // dropping any other partition needs the same lock on the parent table
 		case postgres.IsPermissionDenied(err):
 			return &postgres.FatalError{Reason: fmt.Sprintf("role %q may not drop partition %s", l.owner, day.table),
 				Remedy: postgres.ShowSQL("ALTER TABLE %s OWNER TO %s", day.table.SQL(), postgres.Ident(l.owner)), Err: err}
 		case err != nil:
 			return fmt.Errorf("drop partition %s: %w", day.table, err)
 		case removed:
+			delete(l.days, day.table.Name)
+			p.dropping = timeouts{}
 			p.dropped.Inc()
 			p.log.Info("dropped a partition", "partition", day.table)
 		}
 	}
 
 	return nil
+}
+
+func (p *partitions) explainDropTimeout(day partition, err error) error {
+	if postgres.IsLockTimeout(err) {
+		return p.inUseError("drop partition "+day.table.String(), err)
+	}
+
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("cannot drop partition %s, because checking it for unpublished rows takes too long", day.table),
+		Remedy: "create the index on pending rows if " + p.outbox.Command("doctor") + " reports it as missing, and run:" +
+			postgres.ShowSQL("VACUUM ANALYZE %s", day.table.SQL()),
+		Err: err,
+	}
 }
 
 // dropIfExpired drops a partition if all its rows were published before the retention period.
@@ -75,71 +95,48 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 	}
 
 	var pending bool
-	err = postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:waiting */ SELECT EXISTS (SELECT FROM %s o WHERE (%s) IS NOT TRUE)",
-		day.table.SQL(), p.published)).Scan(&pending)
-	if err != nil {
+	sql := fmt.Sprintf("/* walrelay:waiting */ SELECT EXISTS (SELECT FROM %s o WHERE %s)", day.table.SQL(), p.rows.pending)
+	if err := postgres.Prepared(ctx, conn, sql).Scan(&pending); err != nil {
 		return false, err
 	}
-
 	if pending {
-		known.scannedAt = time.Time{}
-		if !known.logged {
-			known.logged = true
-			p.log.Info("keeping an expired partition: it has unpublished rows", "partition", day.table)
-		}
+		p.keepUnpublished(day)
 		return false, nil
 	}
 
 	if l.now.Sub(known.scannedAt) > scanValidity {
-		last, complete, err := p.lastPublished(ctx, conn, day, l.now.Add(-p.keep))
-		if err != nil {
+		found, err := p.scan(ctx, conn, day)
+		switch {
+		case err != nil || found.interrupted:
 			return false, err
-		}
-		if !complete {
+		case found.unpublished:
+			known.due = l.now.Add(rescanInterval)
+			p.keepUnpublished(day)
+			return false, nil
+		case found.recent != nil:
+			known.due = found.recent.Add(p.keep)
 			return false, nil
 		}
 
-		if due := last.Add(p.keep); due.After(l.now) {
-			known.due = due
-			return false, nil
-		}
 		known.scannedAt = l.now
+		known.recheck = found.recheck
 	}
 
-	return p.dropLocked(ctx, conn, l, day)
+	removed, err = p.dropLocked(ctx, conn, l, day, known.recheck)
+	if err == nil && !removed { // the partition has changed since the scan
+		known.scannedAt = time.Time{}
+	}
+	return removed, err
 }
 
-// lastPublished returns the latest published_at of a partition, or the first one that it finds
-// after cutoff. The column is not indexed, so it scans in throttled page ranges. complete is false
-// if leadership was lost during the scan.
-func (p *partitions) lastPublished(ctx context.Context, conn *pgx.Conn, day partition, cutoff time.Time) (last time.Time, complete bool, err error) {
-	sql := fmt.Sprintf(`/* walrelay:youngest */ SELECT max(%s), pg_relation_size($3::oid) / current_setting('block_size')::bigint FROM %s
-WHERE ctid >= format('(%%s,0)', $1::bigint)::tid AND ctid < format('(%%s,0)', $2::bigint)::tid`, postgres.Ident(p.outbox.Columns.PublishedAt), day.table.SQL())
-	for page, pages := int64(0), int64(1); page < pages; page += maxPages {
-		if !p.isLeader() {
-			return last, false, nil
-		}
-
-		began := time.Now()
-		var at *time.Time
-		err := postgres.Prepared(ctx, conn, sql, page, page+maxPages, day.oid).Scan(&at, &pages)
-		if err != nil {
-			return last, false, err
-		}
-		if at != nil && at.After(last) {
-			last = *at
-			if last.After(cutoff) {
-				return last, true, nil
-			}
-		}
-
-		if page+maxPages < pages {
-			if err := throttle(ctx, began); err != nil {
-				return last, false, err
-			}
-		}
+// keepUnpublished discards the last scan of a partition that has unpublished rows, and logs them once.
+func (p *partitions) keepUnpublished(day partition) {
+	known := p.expired[day.oid]
+	known.scannedAt = time.Time{}
+	if !known.logged {
+		known.logged = true
+		p.log.Info("keeping an expired partition: it has unpublished rows", "partition", day.table)
 	}
-	return last, true, nil
 }
 
 // dropLocked locks the table, checks again for pending rows, and drops the partition. PostgreSQL
@@ -149,16 +146,20 @@ WHERE ctid >= format('(%%s,0)', $1::bigint)::tid AND ctid < format('(%%s,0)', $2
 // the first. If it has already inserted, the lock waits for its commit and the check sees the row.
 // If it inserts later, its row goes to the DEFAULT partition.
 //
+// There is no time to read a large partition again, so the second check uses indexes. It finds the pending
+// rows, and those of scanResult.recheck that are neither pending nor published, such as a draft.
+//
 // A row that is published between the two checks is dropped early, but it is on Kafka.
-func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, day partition) (removed bool, err error) {
+func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, day partition, recheck string) (removed bool, err error) {
 	// Lock the parent first, as other statements do, to avoid deadlocks.
 	tables := "ONLY " + p.outbox.Table.SQL() + ", ONLY " + day.table.SQL()
 	if l.defaultPartition != nil {
 		tables += ", ONLY " + l.defaultPartition.SQL()
 	}
 
-	sql := strings.NewReplacer("{limit}", lockTimeout, "{tables}", tables, "{day}", day.table.SQL(), "{literal}", postgres.Literal(day.table.SQL()),
-		"{oid}", fmt.Sprint(day.oid), "{parent}", fmt.Sprint(l.oid)+p.outbox.GuardSQL("AND"), "{published}", p.published).Replace(dropSQL)
+	sql := strings.NewReplacer("{wait}", lockWait, "{limit}", lockTimeout, "{tables}", tables, "{day}", day.table.SQL(),
+		"{literal}", postgres.Literal(day.table.SQL()), "{oid}", fmt.Sprint(day.oid), "{parent}", fmt.Sprint(l.oid)+p.outbox.GuardSQL("AND"),
+		"{pending}", p.rows.pending, "{recheck}", recheck, "{published}", p.rows.published).Replace(dropSQL)
 	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), sql); err != nil {
 		return false, err
 	}
@@ -170,11 +171,12 @@ func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, 
 // dropSQL runs as one transaction. Under the lock, it verifies that the partition is still attached
 // and has the expected OID: an operator may have detached it in order to keep it.
 const dropSQL = `/* walrelay:drop-day */
-SET LOCAL lock_timeout = '{limit}'; SET LOCAL statement_timeout = '{limit}';
+SET LOCAL lock_timeout = '{wait}'; SET LOCAL statement_timeout = '{limit}';
 DO $walrelay$ BEGIN
 	LOCK TABLE {tables} IN ACCESS EXCLUSIVE MODE;
 	IF EXISTS (SELECT FROM pg_inherits WHERE inhrelid = {oid} AND inhparent = {parent} AND inhrelid = {literal}::regclass)
-		AND NOT EXISTS (SELECT FROM {day} o WHERE ({published}) IS NOT TRUE) THEN
+		AND NOT EXISTS (SELECT FROM {day} o WHERE {pending})
+		AND NOT EXISTS (SELECT FROM {day} o WHERE {recheck} AND ({published}) IS NOT TRUE) THEN
 		PERFORM ` + searchpath.SetUserSQL + `;
 		DROP TABLE {day};
 	END IF;

@@ -15,10 +15,18 @@ import (
 	"walrelay/outbox"
 )
 
-// lockTimeout bounds both waiting for a table lock and holding it, because the application's
-// statements queue up meanwhile. Statements that take such a lock are sent in one message, so that the
-// server finishes them and releases it even if this process hangs.
-const lockTimeout = "200ms"
+const (
+	// lockTimeout bounds both waiting for a table lock and holding it, because the application's
+	// statements queue up meanwhile. Statements that take such a lock are sent in one message, so that the
+	// server finishes them and releases it even if this process hangs.
+	lockTimeout = "200ms"
+
+	// lockWait bounds only the waiting. It is shorter, so that the error tells a busy table from a slow statement.
+	lockWait = "180ms"
+
+	// largeDefaultPages is the size from which reading the DEFAULT partition can exceed lockTimeout: 64 MiB.
+	largeDefaultPages = 8192
+)
 
 // partitions creates future daily partitions and drops expired ones. It ignores partitioning
 // schemes other than that of walrelay migrate. It is not safe for concurrent use.
@@ -28,7 +36,8 @@ type partitions struct {
 	isLeader func() bool
 	log      *slog.Logger
 
-	published string // SQL condition that row o is published
+	rows               rowConditions
+	creating, dropping timeouts
 
 	expired map[uint32]*expired  // by the OID of the partition
 	covered map[string]bool      // partition names whose day overlaps an existing partition
@@ -61,6 +70,8 @@ type layout struct {
 	superuser        bool                 // the owner is a superuser
 	days             map[string]partition // by name
 	defaultPartition *outbox.Table        // nil if there is none
+	largeDefault     bool                 // according to the statistics
+	hasOthers        bool                 // a partition is neither daily nor the DEFAULT one
 }
 
 // partition holds the rows of one day.
@@ -72,6 +83,15 @@ type partition struct {
 
 // read returns the layout, or nil if the table has no daily partitions.
 func (p *partitions) read(ctx context.Context, conn *pgx.Conn) (*layout, error) {
+	l, err := p.readCatalog(ctx, conn)
+	if l == nil || len(l.days) == 0 {
+		return nil, err
+	}
+	return l, nil
+}
+
+// readCatalog returns the layout, or nil if the table is not partitioned by ranges of created_at.
+func (p *partitions) readCatalog(ctx context.Context, conn *pgx.Conn) (*layout, error) {
 	l := &layout{days: map[string]partition{}}
 	var byTime bool
 	err := postgres.Prepared(ctx, conn, `/* walrelay:layout */
@@ -88,26 +108,30 @@ WHERE c.oid = to_regclass($1)`, p.outbox.Table.SQL(), p.outbox.Columns.CreatedAt
 	}
 
 	rows := postgres.Prepared(ctx, conn, `/* walrelay:partitions */
-SELECT c.oid, n.nspname::text, c.relname::text, pg_get_expr(c.relpartbound, c.oid)
+SELECT c.oid, n.nspname::text, c.relname::text, pg_get_expr(c.relpartbound, c.oid), c.relpages, c.relkind = 'r'
 FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE i.inhparent = $1 AND NOT i.inhdetachpending AND c.relkind = 'r'`, l.oid)
+WHERE i.inhparent = $1 AND NOT i.inhdetachpending`, l.oid)
 
 	var found partition
 	var bound string
-	err = rows.ForEach([]any{&found.oid, &found.table.Schema, &found.table.Name, &bound}, func() error {
-		if bound == "DEFAULT" {
+	var pages int
+	var plain bool
+	err = rows.ForEach([]any{&found.oid, &found.table.Schema, &found.table.Name, &bound, &pages, &plain}, func() error {
+		day, daily := table.ParseDay(p.outbox.Table, p.outbox.Columns, found.table, bound)
+		switch {
+		case plain && bound == "DEFAULT":
 			l.defaultPartition = new(found.table)
-		} else if day, ok := table.ParseDay(p.outbox.Table, p.outbox.Columns, found.table, bound); ok {
+			l.largeDefault = pages >= largeDefaultPages
+		case plain && daily:
 			found.end = day.Start.AddDate(0, 0, 1)
 			l.days[found.table.Name] = found
+		default:
+			l.hasOthers = true
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list the partitions of %s: %w", p.outbox.Table, err)
-	}
-	if len(l.days) == 0 {
-		return nil, nil
 	}
 
 	return l, nil

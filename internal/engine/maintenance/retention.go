@@ -169,15 +169,18 @@ func (r *retention) roundOn(ctx context.Context, conn *pgx.Conn) error {
 
 	err = r.partitions.create(ctx, conn, l)
 	r.partitions.reportDaysAhead(l, err)
-	if postgres.IsTimeout(err) {
-		err = nil // the next run retries
-	}
+	err = r.partitions.creating.failure(l.now, err)
 	if conditionsErr != nil {
 		return errors.Join(err, conditionsErr)
 	}
 
-	r.partitions.published = r.rows.published
-	err = errors.Join(err, r.partitions.drop(ctx, conn, l))
+	r.partitions.rows = r.rows
+	err = errors.Join(err, r.partitions.dropping.failure(l.now, r.partitions.drop(ctx, conn, l)))
+	if len(l.days) == 1 { // the last partition is never dropped, but its rows expire
+		for _, day := range l.days {
+			err = errors.Join(err, r.deleteRows(ctx, conn, day.table))
+		}
+	}
 	if l.defaultPartition != nil {
 		err = errors.Join(err, r.deleteRows(ctx, conn, *l.defaultPartition))
 	}

@@ -1,0 +1,103 @@
+package maintenance
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+)
+
+const (
+	smallPartition = 8 << 20 // bytes that a drop can read again while it holds the lock
+	scanBatch      = 20_000  // rows per statement
+)
+
+// scanResult is what the full check of a partition has found. The check stops at the first rows that must stay.
+type scanResult struct {
+	unpublished bool       // a row is not published, whether or not it is pending
+	recent      *time.Time // when a row was published, if that is within the retention period
+	interrupted bool       // leadership was lost
+
+	// recheck is the SQL condition for the rows o that the drop must read again, besides the pending ones.
+	recheck string
+}
+
+// scan checks every row of a partition, without locking the outbox.
+func (p *partitions) scan(ctx context.Context, conn *pgx.Conn, day partition) (scanResult, error) {
+	var size int64
+	if err := postgres.Prepared(ctx, conn, "/* walrelay:size */ SELECT pg_relation_size($1::oid)", day.oid).Scan(&size); err != nil {
+		return scanResult{}, err
+	}
+	if size <= smallPartition {
+		return p.scanAtOnce(ctx, conn, day, "true")
+	}
+	if p.rows.integerID && p.rows.info.Layout.OrderedIDs {
+		return p.scanByID(ctx, conn, day)
+	}
+
+	if err := awaitWriters(ctx, conn, day); err != nil {
+		return scanResult{}, err
+	}
+	return p.scanAtOnce(ctx, conn, day, "false") // only the index on pending rows finds later inserts
+}
+
+// awaitWriters waits for the transactions that have written to a partition, because a scan would miss their
+// rows. Its lock ends at once, and does not affect the inserts into other partitions.
+func awaitWriters(ctx context.Context, conn *pgx.Conn, day partition) error {
+	_, err := postgres.QuerySimple(ctx, conn.PgConn(),
+		fmt.Sprintf("/* walrelay:await-writers */ SET LOCAL lock_timeout = '%s'; LOCK TABLE ONLY %s IN SHARE MODE", lockWait, day.table.SQL()))
+	return err
+}
+
+// findingsSQL returns the aggregates for unpublished and recent of a scanResult.
+func (p *partitions) findingsSQL() string {
+	return fmt.Sprintf("coalesce(bool_or((%s) IS NOT TRUE), false), max(least(o.%s, statement_timestamp())) FILTER (WHERE %s)",
+		p.rows.published, postgres.Ident(p.outbox.Columns.PublishedAt), p.rows.recent)
+}
+
+func (p *partitions) scanAtOnce(ctx context.Context, conn *pgx.Conn, day partition, recheck string) (scanResult, error) {
+	s := scanResult{recheck: recheck}
+	sql := fmt.Sprintf("/* walrelay:scan */ SELECT %s FROM %s o", p.findingsSQL(), day.table.SQL())
+	err := postgres.Prepared(ctx, conn, sql).Scan(&s.unpublished, &s.recent)
+	return s, err
+}
+
+// scanByID reads throttled batches up to the highest id, and leaves later rows to the drop. Ranges of
+// pages would not do, because an update can move a row to a page that has already been read.
+func (p *partitions) scanByID(ctx context.Context, conn *pgx.Conn, day partition) (s scanResult, err error) {
+	id := "o." + postgres.Ident(p.outbox.Columns.ID)
+	var highest int64
+	err = postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:highest */ SELECT coalesce(max(%s), 0) FROM %s o", id, day.table.SQL())).Scan(&highest)
+	if err != nil {
+		return s, err
+	}
+
+	s.recheck = fmt.Sprintf("%s > %d", id, highest)
+	if err := awaitWriters(ctx, conn, day); err != nil {
+		return s, err
+	}
+
+	sql := fmt.Sprintf(`/* walrelay:scan */ SELECT %[1]s, coalesce(max(%[2]s), $2::bigint)
+FROM (SELECT * FROM %[3]s o WHERE %[2]s >= $1::bigint ORDER BY %[2]s FETCH FIRST %[4]d ROWS WITH TIES) o`, p.findingsSQL(), id, day.table.SQL(), scanBatch)
+	for from := int64(math.MinInt64); p.isLeader(); {
+		var last int64
+		began := time.Now()
+		if err := postgres.Prepared(ctx, conn, sql, from, highest).Scan(&s.unpublished, &s.recent, &last); err != nil {
+			return s, err
+		}
+		if s.unpublished || s.recent != nil || last >= highest {
+			return s, nil
+		}
+
+		from = last + 1
+		if err := throttle(ctx, began); err != nil {
+			return s, err
+		}
+	}
+
+	return scanResult{interrupted: true}, nil
+}
