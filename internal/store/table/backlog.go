@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -22,10 +21,15 @@ func (o *Outbox) CountPending(ctx context.Context, conn *pgx.Conn, info Info, li
 		created = EventTimeSQL(postgres.Ident(o.Columns.CreatedAt))
 	}
 
+	order, err := o.indexedOrderSQL(ctx, conn, info)
+	if err != nil {
+		return 0, "", err
+	}
+
 	var oldest *time.Time
 	err = postgres.Prepared(ctx, conn,
-		fmt.Sprintf("/* walrelay:existing */ SELECT count(*), min(at) FROM (SELECT %s AS at FROM %s l WHERE %s ORDER BY %s LIMIT %d) t",
-			created, o.Table.SQL(), o.PendingSQL(info), strings.Join(info.Model.Order, ", "), limit)).Scan(&n, &oldest)
+		fmt.Sprintf("/* walrelay:existing */ SELECT count(*), min(at) FROM (SELECT %s AS at FROM %s l WHERE %s %s LIMIT %d) t",
+			created, o.Table.SQL(), o.PendingSQL(info), order, limit)).Scan(&n, &oldest)
 	if postgres.IsPermissionDenied(err) {
 		return 0, "", o.PrivilegeError("SELECT", err)
 	}
@@ -36,9 +40,26 @@ func (o *Outbox) CountPending(ctx context.Context, conn *pgx.Conn, info Info, li
 	age = "of unknown age"
 	if oldest != nil {
 		age = "the oldest from " + oldest.UTC().Format(time.RFC3339)
+		if n == limit && order == "" {
+			age += " or earlier"
+		}
 	}
 
 	return n, age, nil
+}
+
+// indexedOrderSQL returns an ORDER BY clause over the alias l that makes the planner read the pending rows from their index.
+// It returns "" if there is no such index, because a query would then read and sort all rows before it applies its LIMIT.
+func (o *Outbox) indexedOrderSQL(ctx context.Context, conn *pgx.Conn, info Info) (string, error) {
+	column := o.PollColumn(info)
+	missing, err := o.MissingPollIndex(ctx, conn, info)
+	if err != nil && !postgres.IsRefused(conn, err) { // the caller's own query reports a refusal
+		return "", err
+	}
+	if err != nil || missing != "" || column == "" {
+		return "", nil
+	}
+	return "ORDER BY l." + postgres.Ident(column), nil
 }
 
 // HasPublishedRows reports whether any row is marked as published. If none is, it reads the whole table.
@@ -128,13 +149,18 @@ func (o *Outbox) CountSentElsewhere(ctx context.Context, conn *pgx.Conn, info In
 		return "", 0, err
 	}
 
+	order, err := o.indexedOrderSQL(ctx, conn, info)
+	if err != nil {
+		return "", 0, err
+	}
+
 	for _, column := range times {
 		if !sentName.MatchString(column) {
 			continue
 		}
 
-		err := postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:sent */ SELECT count(at) FROM (SELECT %s AS at FROM %s WHERE %s ORDER BY %s LIMIT %d) t",
-			postgres.Ident(column), o.Table.SQL(), o.PendingSQL(info), postgres.Ident(o.Columns.ID), limit)).Scan(&rows)
+		err := postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:sent */ SELECT count(at) FROM (SELECT %s AS at FROM %s l WHERE %s %s LIMIT %d) t",
+			postgres.Ident(column), o.Table.SQL(), o.PendingSQL(info), order, limit)).Scan(&rows)
 		if err != nil {
 			return "", 0, fmt.Errorf("count the rows in which %s is set: %w", column, err)
 		}
