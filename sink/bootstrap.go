@@ -3,21 +3,18 @@ package sink
 import (
 	"context"
 	"net"
-	"slices"
 	"strconv"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
 
 	"walrelay/internal/conn/clusterid"
 )
 
 // The searches of chooseSeeds do not count towards resumeTimeout, all of which slow connections can need.
 const (
-	configuredWait = 2 * time.Second        // short, because a bootstrap broker that hangs delays the renewal for that long
-	knownWait      = resumeTimeout / 2      // the renewal itself needs two connections within resumeTimeout
-	responderGrace = 200 * time.Millisecond // for further responses after the first
+	configuredWait = 2 * time.Second   // short, because a bootstrap broker that hangs delays the renewal for that long
+	knownWait      = resumeTimeout / 2 // the renewal itself needs two connections within resumeTimeout
 )
 
 // knownCluster is what a client had learned before a renewal of the epoch closed it. The broker whose
@@ -41,53 +38,20 @@ func clusterOf(ctx context.Context, client *kgo.Client) *knownCluster {
 	return known
 }
 
-// chooseSeeds returns the addresses from which a new client should start, or nil for the configured ones.
+// chooseSeeds returns the addresses from which a new client should start, or none for the configured ones.
 //
 // The two sets of addresses are never mixed: if DNS has moved one of them to another cluster, kgo would alternate between
 // the clusters. The configured addresses have precedence, and a known one counts only while it leads to the same cluster.
 func (p *Producer) chooseSeeds(ctx context.Context, known *knownCluster) []string {
-	if known == nil || len(p.responders(ctx, configuredWait, p.caller.seeds, func(string) bool { return true })) > 0 {
+	if known == nil || len(p.seeds.Responders(ctx, configuredWait, p.caller.seeds, func(string) bool { return true })) > 0 {
 		return nil
 	}
-	return p.responders(ctx, knownWait, known.addresses, func(id string) bool { return id == known.id })
-}
-
-// responders returns the addresses that respond with an accepted cluster id. The fastest alone would not do, because it may
-// be a former coordinator that is cut off from the controller. Like compareSeeds, it has a client of its own.
-func (p *Producer) responders(ctx context.Context, limit time.Duration, addresses []string, accept func(clusterID string) bool) (found []string) {
-	client, err := kgo.NewClient(append(slices.Clip(p.caller.connect), kgo.SeedBrokers(addresses...))...)
-	if err != nil {
-		return nil // there is no address
-	}
-	defer client.Close()
-
-	ctx, end := context.WithTimeout(ctx, limit)
-	defer end()
-
-	accepted := make([]bool, len(addresses))
-	var group errgroup.Group
-	for i, seed := range client.SeedBrokers() {
-		group.Go(func() error {
-			if resp, err := metadataRequest(nil).RequestWith(ctx, seed); err == nil && accept(clusterid.Of(resp)) {
-				accepted[i] = true
-				time.AfterFunc(responderGrace, end)
-			}
-			return nil
-		})
-	}
-	_ = group.Wait() // the producer's own client reports connection errors
-
-	for i, address := range addresses {
-		if accepted[i] {
-			found = append(found, address)
-		}
-	}
-	return found
+	return p.seeds.Responders(ctx, knownWait, known.addresses, func(id string) bool { return id == known.id })
 }
 
 // restoreSeeds returns a client that has started from seeds to the configured addresses, so that it follows a later move by DNS.
 func (p *Producer) restoreSeeds(seeds []string) {
-	if seeds != nil {
-		_ = p.client.Load().UpdateSeedBrokers(p.caller.seeds...) // readOptions has parsed them
+	if len(seeds) > 0 {
+		p.seeds.Attach(p.client.Load())
 	}
 }

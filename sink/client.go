@@ -33,7 +33,9 @@ const (
 
 // newClient creates a kgo client without a record timeout or retry limit: a record with an unknown
 // outcome must be retried. The watchdog reports long waits.
-func (p *Producer) newClient(overrides ...kgo.Opt) (*kgo.Client, error) {
+//
+// If known addresses are given, the client starts from those, and keeps them until restoreSeeds.
+func (p *Producer) newClient(known ...string) (*kgo.Client, error) {
 	compression, err := p.cfg.compression()
 	if err != nil {
 		return nil, err
@@ -63,11 +65,19 @@ func (p *Producer) newClient(overrides ...kgo.Opt) (*kgo.Client, error) {
 		kgo.UnknownTopicRetries(unknownTopicRetries),
 	}
 
-	client, err := kgo.NewClient(slices.Concat(opts, p.cfg.eventHubsOptions(), p.mode.clientOptions(), p.opts, overrides, p.guardOptions())...)
+	opts = slices.Concat(opts, p.cfg.eventHubsOptions(), p.mode.clientOptions(), p.opts, p.guardOptions())
+	if len(known) > 0 {
+		opts = append(opts, kgo.SeedBrokers(known...))
+	}
+
+	client, err := kgo.NewClient(opts...)
 	if err != nil {
 		return nil, fmt.Errorf("create the kafka client: %w", err)
 	}
 
+	if len(known) == 0 {
+		p.seeds.Attach(client)
+	}
 	return client, nil
 }
 

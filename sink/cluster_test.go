@@ -1,7 +1,6 @@
 package sink
 
 import (
-	"context"
 	"net"
 	"slices"
 	"strings"
@@ -43,21 +42,6 @@ func silentAddress(t *testing.T) string {
 	}
 	t.Cleanup(func() { _ = l.Close() })
 	return l.Addr().String()
-}
-
-func TestSilentSeedIsNotAwaited(t *testing.T) {
-	t.Parallel()
-	client, err := kgo.NewClient(kgo.SeedBrokers(silentAddress(t), startFake(t).brokers[0]))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-
-	ctx, overdue := context.WithCancel(t.Context())
-	responses, err := askSeeds(ctx, client, overdue)
-	if responses != 1 || err != nil || ctx.Err() == nil {
-		t.Errorf("got %d responses and error %v; want 1, and a call of overdue before the request's timeout (called: %t)", responses, err, ctx.Err() != nil)
-	}
 }
 
 func TestBrokersOfOneClusterAreAccepted(t *testing.T) {
@@ -139,4 +123,23 @@ func TestReplacedClusterWarning(t *testing.T) {
 	p.deliver("b")
 	p.log.await(t, "the kafka cluster was replaced: events that were published before may be gone")
 	p.expectAuditAdvice(1)
+}
+
+// kgo would send every other lookup to a bootstrap address.
+func TestHangingAddressIsLeftOutByEveryClient(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	hanging := func(c *Config) { c.Brokers = []string{silentAddress(t), k.brokers[0]} }
+
+	p := start(t, k, hanging)
+	p.deliver("a")
+	transactional := startExactlyOnce(t, k, hanging)
+	transactional.resume(t, "shard")
+	transactional.resume(t, "shard")
+
+	for _, r := range []*running{p, transactional} {
+		if n := len(r.client.Load().SeedBrokers()); n != 1 || r.log.count("kafka unreachable") > 0 {
+			t.Errorf("the client has %d bootstrap addresses, want 1 and no warning of an outage", n)
+		}
+	}
 }

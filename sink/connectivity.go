@@ -125,6 +125,10 @@ func (c *connectivity) OnBrokerConnect(meta kgo.BrokerMetadata, _ time.Duration,
 		return
 	}
 
+	if errors.Is(err, net.ErrClosed) {
+		return // the address was left out, because others respond
+	}
+
 	// An address that has worked before, or that the user has configured, indicates an outage instead.
 	onlyAdvertised := meta.NodeID >= 0 && !slices.Contains(c.cfg.Brokers, address)
 	if onlyAdvertised && !c.mu.dialed[address] && isDialError(err) {

@@ -124,7 +124,7 @@ func (s *failureStats) OnBrokerConnect(_ kgo.BrokerMetadata, _ time.Duration, _ 
 
 	if kafka, ok := errors.AsType[*kerr.Error](err); ok {
 		s.recordError("", kafka)
-	} else if !errors.Is(err, context.Canceled) {
+	} else if !errors.Is(err, context.Canceled) && !errors.Is(err, net.ErrClosed) { // the relay itself has ended those
 		s.record(Refusal{Reason: Unreachable, Text: err.Error()})
 	}
 }

@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kversion"
-	"github.com/twmb/franz-go/pkg/sasl"
 )
 
 // refusedOptions are the kgo options that disable an ordering guard and that no later option can
@@ -30,9 +28,7 @@ type callerOptions struct {
 	logger      kgo.Logger // may be nil
 	partitioner kgo.Partitioner
 	linger      time.Duration
-
-	// connect lets a further client reach the same brokers. It lacks the hooks, which may expect one client at a time.
-	connect []kgo.Opt
+	model       *kgo.Client // closed; it has the addresses and credentials for further clients
 }
 
 // readOptions returns the settings that opts select, or an error if they include a
@@ -40,6 +36,7 @@ type callerOptions struct {
 func readOptions(cfg *Config, opts []kgo.Opt) (callerOptions, error) {
 	base := []kgo.Opt{
 		kgo.SeedBrokers(cfg.Brokers...),
+		kgo.ClientID(cfg.ClientID),
 		kgo.DisableClientMetrics(),
 		kgo.RecordPartitioner(cfg.Partitioner.forClient()),
 		kgo.ProducerLinger(cfg.Linger),
@@ -58,21 +55,13 @@ func readOptions(cfg *Config, opts []kgo.Opt) (callerOptions, error) {
 	}
 
 	logger, _ := custom.OptValue(kgo.WithLogger).(kgo.Logger)
-	seeds := custom.OptValue(kgo.SeedBrokers).([]string)
 	return callerOptions{
-		seeds:       seeds,
+		seeds:       custom.OptValue(kgo.SeedBrokers).([]string),
 		dial:        custom.OptValue(kgo.Dialer).(dialFunc),
 		logger:      logger,
 		partitioner: custom.OptValue(kgo.RecordPartitioner).(kgo.Partitioner),
 		linger:      custom.OptValue(kgo.ProducerLinger).(time.Duration),
-		connect: []kgo.Opt{
-			kgo.SeedBrokers(seeds...),
-			kgo.Dialer(custom.OptValue(kgo.Dialer).(dialFunc)),
-			kgo.SASL(custom.OptValue(kgo.SASL).([]sasl.Mechanism)...),
-			kgo.MaxVersions(custom.OptValue(kgo.MaxVersions).(*kversion.Versions)),
-			kgo.ClientID(cfg.ClientID),
-			kgo.DisableClientMetrics(),
-		},
+		model:       custom,
 	}, errors.Join(errs...)
 }
 
@@ -98,11 +87,12 @@ func (p *Producer) guardOptions() []kgo.Opt {
 
 	opts := []kgo.Opt{
 		kgo.WithLogger(log),
-		kgo.Dialer(p.dial), kgo.DialTLSConfig(nil), // caller.dial applies any TLS configuration
+		kgo.DialTLSConfig(nil), // caller.dial applies any TLS configuration
 
 		// A record that the client fails by itself can be overtaken by the next one.
 		kgo.RecordRetries(math.MaxInt), kgo.RecordDeliveryTimeout(0), kgo.MaxBufferedRecords(maxBuffered), kgo.MaxBufferedBytes(0),
 	}
+	opts = append(opts, p.seeds.Options(p.dial)...)
 
 	if !p.cfg.Transactional { // a refused record aborts its transaction
 		guard := refusalGuard{p.caller.partitioner}

@@ -93,13 +93,8 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 // fence replaces the closed client with one that has a new epoch. Kafka grants that once it has written
 // the markers of the previous epoch. seeds is the result of chooseSeeds.
 func (txs *transactions) fence(ctx context.Context, seeds []string) (producerEpoch, error) {
-	var overrides []kgo.Opt
-	if seeds != nil {
-		overrides = append(overrides, kgo.SeedBrokers(seeds...))
-	}
-
 	txs.hints = new(hints)
-	client, err := txs.p.newClient(overrides...)
+	client, err := txs.p.newClient(seeds...)
 	if err != nil {
 		return producerEpoch{}, err
 	}

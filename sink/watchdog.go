@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"walrelay/internal/base/timing"
+	"walrelay/internal/conn/seeds"
 )
 
 const (
@@ -119,7 +120,7 @@ func (p *Producer) Probe(ctx context.Context) bool {
 	attempt, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	err := p.client.Load().Ping(attempt)
+	err := seeds.Ping(attempt, p.client.Load())
 	if ctx.Err() == nil {
 		p.connectivity.observe(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/internal/conn/seeds"
 	"walrelay/sink"
 )
 
@@ -89,7 +90,7 @@ func Ping(ctx context.Context, kafka sink.Config, log *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	if err := client.Ping(ctx); err != nil {
+	if err := seeds.Ping(ctx, client); err != nil {
 		fix, _ := kafka.Explain(err)
 		return fmt.Errorf("connect to Kafka: %w: %s", err, cmp.Or(fix, "check KAFKA_BROKERS and that the brokers are running"))
 	}
@@ -103,14 +104,14 @@ func newClient(kafka sink.Config, log *slog.Logger) (*kgo.Client, error) {
 		return nil, err
 	}
 
-	client, err := kgo.NewClient(append(opts,
-		kgo.SeedBrokers(kafka.Brokers...), kgo.ClientID(kafka.ClientID), kgo.DisableClientMetrics(),
-		kgo.DialTimeout(dialTimeout), kgo.RetryTimeout(requestTimeout),
+	opts = append(opts, kgo.SeedBrokers(kafka.Brokers...), kgo.ClientID(kafka.ClientID), kgo.DisableClientMetrics(), kgo.DialTimeout(dialTimeout))
+	client, err := seeds.NewClient(opts,
+		kgo.RetryTimeout(requestTimeout),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.KeepControlRecords(), // the last offset of a partition may be a transaction marker
 		kgo.FetchMaxBytes(minFetchBytes), kgo.FetchMaxPartitionBytes(minFetchBytes), kgo.MaxConcurrentFetches(1),
 		kgo.FetchMaxWait(100*time.Millisecond), // an idle broker must not occupy the only fetch
-	)...)
+	)
 	if err != nil {
 		return nil, fmt.Errorf("create the Kafka client: %w", err)
 	}

@@ -19,6 +19,7 @@ import (
 	"walrelay/internal/app/localdev/child"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/searchpath"
+	"walrelay/internal/conn/seeds"
 )
 
 // Options configures Run.
@@ -90,13 +91,13 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		conn.Close(bound)
 	}()
 
-	client, err := kgo.NewClient(o.Kafka...)
+	client, err := seeds.NewClient(o.Kafka)
 	if err != nil {
 		return nil, fmt.Errorf("create a Kafka client: %w", err)
 	}
 	defer client.Close()
 
-	if err := client.Ping(ctx); err != nil {
+	if err := seeds.Ping(ctx, client); err != nil {
 		return nil, fmt.Errorf("reach Kafka at %s: %w", o.Brokers, err)
 	}
 

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/seeds"
 	"walrelay/outbox"
 )
 
@@ -86,8 +87,8 @@ func padding(payload int) string { return strings.Repeat("x", max(0, payload-len
 
 // consume records the arrival of each event until ctx is done.
 func (m *measurement) consume(ctx context.Context) error {
-	client, err := kgo.NewClient(append(m.setup.o.Kafka, kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.ConsumeTopics(m.topic),
-		kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))...)
+	client, err := seeds.NewClient(m.setup.o.Kafka, kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.ConsumeTopics(m.topic),
+		kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))
 	if err != nil {
 		return fmt.Errorf("create a consumer: %w", err)
 	}

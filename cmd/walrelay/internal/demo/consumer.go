@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/internal/conn/seeds"
 	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 )
@@ -25,7 +26,7 @@ type consumer struct {
 // newConsumer creates the order service's topics first. A consumer discovers a new topic only on its
 // next metadata refresh, and that delay would be mistaken for relay latency.
 func newConsumer(ctx context.Context, brokers, topics []string, events *ledger, v *view) (*consumer, error) {
-	client, err := kgo.NewClient(kgo.SeedBrokers(brokers...),
+	client, err := seeds.NewClient([]kgo.Opt{kgo.SeedBrokers(brokers...)},
 		kgo.ConsumeRegex(), kgo.ConsumeTopics(".*"), kgo.ConsumeExcludeTopics(`^walrelay\.checkpoints$`),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.MetadataMinAge(discoveryPause), kgo.MetadataMaxAge(discoveryPause), kgo.FetchMaxWait(discoveryPause))

@@ -7,6 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/internal/conn/seeds"
 )
 
 // sampledOffsets is how many of the latest offsets of each partition are read.
@@ -81,7 +83,7 @@ func (c *cluster) readLatest(ctx context.Context, topics []string, visit func(*k
 	}
 
 	// Control records are kept because a partition may end with a transaction marker.
-	consumer, err := kgo.NewClient(append(c.client.Opts(), kgo.ConsumePartitions(from), kgo.KeepControlRecords(), kgo.FetchMaxBytes(4<<20))...)
+	consumer, err := seeds.NewClient(c.client.Opts(), kgo.ConsumePartitions(from), kgo.KeepControlRecords(), kgo.FetchMaxBytes(4<<20))
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/internal/conn/seeds"
 )
 
 // describeTimeout is short because a dry run otherwise works without Kafka.
@@ -28,16 +30,16 @@ func (r *Replay) CompactedTopics(ctx context.Context, s *Survey) (compacted []st
 		return nil, err
 	}
 
-	admin, err := kadm.NewOptClient(append(opts, kgo.SeedBrokers(r.o.Kafka.Brokers...), kgo.ClientID(r.o.Kafka.ClientID), kgo.DisableClientMetrics())...)
+	client, err := seeds.NewClient(append(opts, kgo.SeedBrokers(r.o.Kafka.Brokers...), kgo.ClientID(r.o.Kafka.ClientID), kgo.DisableClientMetrics()))
 	if err != nil {
 		return nil, err
 	}
-	defer admin.Close()
+	defer client.Close()
 
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
 
-	topics, err := admin.DescribeTopicConfigs(ctx, slices.Sorted(maps.Keys(s.Topics))...)
+	topics, err := kadm.NewClient(client).DescribeTopicConfigs(ctx, slices.Sorted(maps.Keys(s.Topics))...)
 	for _, topic := range topics {
 		if err == nil && !errors.Is(topic.Err, kerr.UnknownTopicOrPartition) { // a new topic has nothing to supersede
 			err = topic.Err
