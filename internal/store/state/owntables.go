@@ -27,7 +27,7 @@ func (t Table) Shape() catalog.Shape {
 	}
 }
 
-// ReadOwnTables queries the catalog. It takes no lock on a table.
+// ReadOwnTables queries the catalog. It takes no lock on a table, and avoids pg_database, which some hosts hide.
 func (t Table) ReadOwnTables(ctx context.Context, conn *pgx.Conn) (found OwnTables, err error) {
 	return t.QueueOwnTables(ctx, postgres.NewBatch(conn))()
 }
@@ -38,7 +38,7 @@ func (t Table) QueueOwnTables(ctx context.Context, b *postgres.Batch) func() (Ow
 SELECT coalesce(to_regclass($1)::oid, 0), coalesce(to_regclass($2)::oid, 0),
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $3 AND database = current_database()),
        EXISTS (SELECT FROM pg_publication WHERE pubname = $4), EXISTS (SELECT FROM pg_subscription_rel),
-       (SELECT oid FROM pg_database WHERE datname = current_database())`,
+       (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid`,
 		t.SQLName(), t.outbox.Table.DeadLetters().SQL(), t.outbox.Names.Slot(), t.outbox.Names.Publication())
 	return func() (found OwnTables, err error) {
 		err = rows.Scan(&found.State, &found.DeadLetters, &found.Slot, &found.Publication, &found.Subscriber, &found.Database)
