@@ -60,6 +60,15 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 			Err:    pg,
 		}
 	case pgerrcode.InsufficientPrivilege:
+		// The routine does not depend on lc_messages, but a proxy may omit it.
+		if pg.Routine != "CheckMyDatabase" && !strings.HasPrefix(pg.Message, "permission denied for database") {
+			return &FatalError{
+				Reason: fmt.Sprintf("PostgreSQL at %s refuses the connection of role %q", hosts(cfg), cfg.User),
+				Remedy: "if the error names a parameter or a role, remove that setting from DATABASE_URL or PGOPTIONS",
+				Err:    pg,
+			}
+		}
+
 		return &FatalError{
 			Reason: fmt.Sprintf("role %q may not connect to database %q", cfg.User, cfg.Database),
 			Remedy: ShowSQL("GRANT CONNECT ON DATABASE %s TO %s", pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize()),

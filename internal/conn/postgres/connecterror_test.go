@@ -35,6 +35,8 @@ func TestConnectErrors(t *testing.T) {
 		"a server without TLS": {func(conn net.Conn) { _, _ = conn.Write([]byte("N")) }, "sslmode=verify-full", false, []string{"refused TLS", "sslmode"}},
 		"no CONNECT": {refuse("42501", "permission denied for database"), "sslmode=disable", true,
 			[]string{`may not connect to database "shop"`, `GRANT CONNECT ON DATABASE "shop" TO "relay"`}},
+		"a refused parameter": {refuse("42501", `permission denied to set parameter "lc_messages"`), "sslmode=disable", true,
+			[]string{`permission denied to set parameter "lc_messages"`, "remove that setting from DATABASE_URL"}},
 		"a pooler without a server": {refuse("08P01", "server login has been failing"), "sslmode=disable", false, []string{"server login has been failing"}},
 		"a server that is full":     {refuse("53300", "sorry, too many clients already"), "sslmode=disable", false, []string{"too many clients"}},
 		"an unknown parameter": {refuse("42704", "unrecognized configuration parameter"),
