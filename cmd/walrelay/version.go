@@ -6,6 +6,7 @@ import (
 	"runtime/debug"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/mod/module"
 )
 
 // version is set by the linker (Makefile, Dockerfile).
@@ -35,6 +36,17 @@ func buildVersion() string {
 	if !ok {
 		return "unknown"
 	}
+	return versionOf(info)
+}
+
+func versionOf(info *debug.BuildInfo) string {
+	main := info.Main
+	if main.Replace != nil { // as in an installation from a git URL, where the required version is a placeholder
+		main = *main.Replace
+		if commit, err := module.PseudoVersionRev(main.Version); err == nil {
+			return commit
+		}
+	}
 
 	settings := map[string]string{}
 	for _, s := range info.Settings {
@@ -43,8 +55,8 @@ func buildVersion() string {
 
 	commit := settings["vcs.revision"]
 	switch {
-	case info.Main.Version != "" && info.Main.Version != "(devel)":
-		return info.Main.Version
+	case main.Version != "" && main.Version != "(devel)":
+		return main.Version
 	case len(commit) < 12:
 		return "unknown"
 	case settings["vcs.modified"] == "true":

@@ -66,9 +66,10 @@ func TestFromGitURL(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	run("go", "mod", "edit", "-require", "walrelay@"+version, "-replace", "walrelay="+repository+"@"+version)
+	run("go", "mod", "edit", "-require", "walrelay@v0.0.0", "-replace", "walrelay="+repository+"@"+version)
 	run("go", "get", "walrelay/outbox", "walrelay/cmd/walrelay")
 	run("go", "install", "walrelay/cmd/walrelay")
+	fixture.Contains(t, command(t, dir, nil, filepath.Join(bin, "walrelay"), "version"), "walrelay "+version+" ")
 
 	relay := fixture.Program(t, filepath.Join(bin, "walrelay"), f.Environ(), "run").Ready(t)
 	command(t, dir, append(environ, "DATABASE_URL="+f.DB.URL()), "go", "run", ".")
