@@ -100,4 +100,10 @@ func TestSystemdRestartsAfterCrashButNotInvalidConfiguration(t *testing.T) {
 	if code := start("RELAY_MODE=invalid").Code(t); restarts(code) {
 		t.Errorf("restart after a configuration error with exit code %d", code)
 	}
+
+	for _, signal := range []string{"SIGHUP", "SIGPIPE"} { // Restart=on-failure excludes them
+		if !slices.Contains(values("RestartForceExitStatus"), signal) {
+			t.Errorf("no restart after %s", signal)
+		}
+	}
 }
