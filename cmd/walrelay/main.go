@@ -35,30 +35,42 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	root.SetErr(stderr)
 
 	cmd, err := root.ExecuteContextC(ctx)
-	if err != nil {
-		stderr = errorOutput(cmd, os.Environ(), printer.EscapingWriter{Raw: stderr})
+	if log, ok := root.ErrOrStderr().(*logQueue); ok { // a blocked log must not prevent the exit
+		log.Finish(func() { printError(cmd, err, stderr) })
+	} else {
+		printError(cmd, err, stderr)
 	}
 
-	var problems config.Problems
-	var usage *usageError
 	switch {
 	case err == nil:
 		return exitOK
 	case errors.Is(err, errReported):
 		return exitFailure
+	case errors.As(err, new(config.Problems)), errors.As(err, new(*usageError)):
+		return exitConfig
+	}
+	return exitFailure
+}
+
+// printError prints the error with which a command has ended, if the command has not done so.
+func printError(cmd *cobra.Command, err error, stderr io.Writer) {
+	if err == nil || errors.Is(err, errReported) {
+		return
+	}
+	stderr = errorOutput(cmd, os.Environ(), printer.EscapingWriter{Raw: stderr})
+
+	var problems config.Problems
+	switch {
 	case errors.As(err, &problems):
 		fmt.Fprintf(stderr, "walrelay: the configuration has %s; \"walrelay config\" lists every variable:\n", printer.Count(len(problems), "problem"))
 		for _, p := range problems {
 			fmt.Fprintln(stderr, printer.FoldList(stderr, "  "+p.Error()))
 		}
-		return exitConfig
-	case errors.As(err, &usage):
+	case errors.As(err, new(*usageError)):
 		fmt.Fprintf(stderr, "walrelay: %v\n", err)
-		return exitConfig
+	default:
+		fmt.Fprintf(stderr, "walrelay: %s\n", printer.FoldList(stderr, withHints(cmd, err.Error())))
 	}
-
-	fmt.Fprintf(stderr, "walrelay: %s\n", printer.FoldList(stderr, withHints(cmd, err.Error())))
-	return exitFailure
 }
 
 // usageError is an invalid command line.

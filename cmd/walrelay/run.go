@@ -46,6 +46,7 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 			}
 
 			cfg := all[0].Config // for the process-wide settings
+			cmd.Root().SetErr(newLogQueue(cmd.ErrOrStderr(), cfg.Log.Format))
 			log, level := newAdjustableLogger(cfg.Log, cmd.ErrOrStderr())
 			slog.SetDefault(log) // for libraries that use the default logger
 
