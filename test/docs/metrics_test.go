@@ -137,6 +137,9 @@ func TestServedMetricsAreInTheReference(t *testing.T) {
 
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "auto"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Set("OUTBOX_RETENTION", "7d"))
 	relay := f.Binary(t).Ready(t)
+
+	// The switch from polling replaces the Kafka client, and so its metrics.
+	fixture.Await(t, "the relay streams", func() bool { return relay.Status(t).Phase == "streaming" })
 	fixture.Commit(t, f.Writer(t), fixture.Order("1"))
 	f.Events(t, 1)
 
