@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // StallWalsenders stops the logical walsenders of the database at the current end of the WAL, until resume is
@@ -14,6 +16,27 @@ import (
 // in the TOAST table of pg_policy, whose index is then locked. The relay reads pg_policy, but not that index.
 // The lock assigns a transaction id, so no slot can be created on the server during the stall.
 func (db *Database) StallWalsenders(t testing.TB) (resume func()) {
+	t.Helper()
+	locker := db.stallWalsenders(t)
+	return func() {
+		t.Helper()
+		exec(t.Context(), t, locker, "ROLLBACK")
+		locker.Close(t.Context())
+	}
+}
+
+// StallWalsendersDurably is StallWalsenders with a lock that outlasts a crash. It requires max_prepared_transactions.
+func (db *Database) StallWalsendersDurably(t testing.TB) (resume func()) {
+	t.Helper()
+	exec(t.Context(), t, db.stallWalsenders(t), "PREPARE TRANSACTION 'stall'")
+	return func() {
+		t.Helper()
+		db.Exec(t, "ROLLBACK PREPARED 'stall'")
+	}
+}
+
+// stallWalsenders returns the connection whose open transaction holds the lock.
+func (db *Database) stallWalsenders(t testing.TB) *pgconn.PgConn {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -31,9 +54,5 @@ func (db *Database) StallWalsenders(t testing.TB) (resume func()) {
 	db.Eventually(ctx, t, "t", `SELECT bool_and(wait_event_type IS NOT DISTINCT FROM 'Lock') FROM pg_stat_activity
 		WHERE datname = current_database() AND backend_type = 'walsender' AND query LIKE 'START_REPLICATION%'`)
 
-	return func() {
-		t.Helper()
-		exec(t.Context(), t, locker, "ROLLBACK")
-		locker.Close(t.Context())
-	}
+	return locker
 }

@@ -22,6 +22,9 @@ func (s *Server) Stop(ctx context.Context) error {
 	s.wal.flushTo(s.wal.insert)
 	s.wakeStreamsLocked()
 	err := s.awaitLocked(ctx, func() bool { return len(s.conns) == 0 })
+	if err == nil {
+		s.shutdowns++
+	}
 	if err == nil && s.cfg.Major >= 17 {
 		for _, sl := range s.slots { // from PostgreSQL 17, the shutdown checkpoint persists slots
 			sl.save()

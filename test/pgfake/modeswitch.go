@@ -3,6 +3,7 @@ package pgfake
 import (
 	"fmt"
 	"math"
+	"strconv"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -32,6 +33,15 @@ func (s *Server) handleModeSwitch() {
 
 	s.Handle(Statement{Match: Tagged("snapshot"), Columns: []Column{{"snapshot", text}}, Run: s.takeSnapshot})
 	s.Handle(Statement{Match: Tagged("open-rows"), Params: []uint32{int8}, Columns: ids, Run: s.openRows})
+	s.Handle(Statement{ // only a crash resets the statistics
+		Match:   Tagged("stats-reset"),
+		Columns: []Column{{"stats_reset", text}},
+		Run: func(*Call) ([][]any, error) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			return [][]any{{strconv.Itoa(s.boots - s.shutdowns)}}, nil
+		},
+	})
 	s.Handle(Statement{
 		Match:   Tagged("insert-lsn"),
 		Columns: []Column{{"lsn", text}},

@@ -53,6 +53,9 @@ var (
 		introduced: may2025,
 		fixed:      august2025,
 	}
+
+	// UseAfterFree makes PostgreSQL restart all sessions.
+	UseAfterFree = Bug{What: "the walsender can use memory that it has freed, and crash", fixed: november2026}
 )
 
 // The loss of a slot is reported, and its rows can be recovered from the table.
@@ -64,7 +67,7 @@ var all = []Bug{
 	{What: "after a crash, the slot can need WAL that a checkpoint has removed", Loses: Messages, fixed: august2025},
 	{What: "a concurrent checkpoint can invalidate a new slot", Loses: Messages, fixed: february2026},
 	{What: "DDL on the outbox or its publication can affect the stream after a rollback to a savepoint", Loses: UnscannedRows, fixed: november2026},
-	{What: "the walsender can use memory that it has freed, and crash", fixed: november2026},
+	UseAfterFree,
 }
 
 // Affects reports whether a version has the bug.

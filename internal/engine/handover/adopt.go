@@ -51,6 +51,7 @@ func (s *Start) Adopt(ctx context.Context, timeline int32) (o Origin, watcher *W
 		o.Recorded = s.record.Confirmed
 	}
 
+	s.detectCrash(ctx, timeline)
 	s.warnAfterFailover(timeline)
 	s.record.Timeline = timeline
 
@@ -120,9 +121,12 @@ func (s *Start) SameInserts(ctx context.Context, publication string, until pglog
 }
 
 // Complete follows the session's last change of the phase. It returns the transactions that the stream
-// must not publish again, because they were polled.
+// must not publish again, because they were polled. It fails while the stream must wait after crashes of the server.
 func (s *Start) Complete(ctx context.Context, lookup Lookup) (*Overlap, error) {
 	s.keeper.setup.prepared = 0 // even if another relay has completed the handover, because a crash can rewind the slot to that LSN
+	if err := s.keeper.crashError(); err != nil {
+		return nil, err
+	}
 	if err := s.fenceMessages(ctx); err != nil {
 		return nil, err
 	}

@@ -1,0 +1,73 @@
+package slot
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/internal/app/localdev"
+	"walrelay/test/harness"
+	"walrelay/test/integration/fixture"
+)
+
+const crashReason = "PostgreSQL has crashed 3 times with the stream at"
+
+// crashAtTheSameWAL returns a relay that has stopped streaming after crashes. Event 1 follows the WAL at which they occur.
+func crashAtTheSameWAL(t *testing.T, mode string) (f *fixture.Fixture, r *fixture.Relay, resume func()) {
+	t.Helper()
+	t.Parallel()
+	server := harness.Fresh(t, harness.NoSync(), harness.Setting("max_prepared_transactions", "1"))
+	f = auto(t, fixture.On(server), fixture.Set("RELAY_MODE", mode))
+	r = streaming(t, f)
+	resume = f.DB.StallWalsendersDurably(t)
+	f.DB.Exec(t, insert(1))
+
+	const stalled = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walsender' AND wait_event_type = 'Lock'"
+	waits := func() bool { return strings.Contains(r.Log(), crashReason) }
+	for crashes := 0; !waits(); crashes++ {
+		if crashes == 10 { // those of streams that get further do not count
+			t.Fatalf("the relay still streams after %d crashes", crashes)
+		}
+		if err := server.Control().Restart(t.Context(), localdev.Immediate); err != nil {
+			t.Fatal(err)
+		}
+
+		fixture.Await(t, "the relay streams or waits", func() bool {
+			return waits() || (f.DB.Text(t, stalled) == "1" && r.Status().Phase == "streaming")
+		})
+	}
+
+	fixture.Await(t, "the status has the reason", func() bool {
+		s := r.Status()
+		return strings.Contains(fmt.Sprint(s.ToDo, s.Reason), crashReason)
+	})
+	fixture.Contains(t, r.Log(), "may be the cause", "events whose rows were deleted wait in the slot")
+	return f, r, resume
+}
+
+func TestRelayPollsInsteadOfCrashingTheServerAgain(t *testing.T) {
+	f, r, resume := crashAtTheSameWAL(t, "auto")
+	awaitMode(t, r, "polling")
+	expect(t, f, "1")
+
+	resume()
+	f.DB.Exec(t, "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_flush_lsn()) FROM pg_replication_slots")
+	awaitMode(t, r, "wal")
+	f.DB.Exec(t, insert(2))
+	expect(t, f, "1 2")
+}
+
+func TestRelayThatCannotPollWaitsAfterCrashes(t *testing.T) {
+	f, r, resume := crashAtTheSameWAL(t, "wal")
+	resume()
+
+	sessions := r.Reconnects(t)
+	fixture.Await(t, "another session has ended", func() bool { return r.Reconnects(t) > sessions })
+	if pending := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE published_at IS NULL"); pending != "1" {
+		t.Errorf("%s rows are pending, want 1", pending)
+	}
+
+	f.DB.Exec(t, "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_flush_lsn()) FROM pg_replication_slots")
+	expect(t, f, "1")
+	awaitMode(t, r, "wal")
+}
