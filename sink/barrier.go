@@ -49,17 +49,19 @@ func (p *Producer) writeBarrier(ctx context.Context, client *kgo.Client) (checkp
 		if errors.Is(err, errOverQuota) {
 			return log, err
 		}
-		return log, fmt.Errorf("write a tombstone to confirm its leader: %v: %s", err, barrierHint(err)) // not %w, because no event is at fault
+		return log, fmt.Errorf("write a tombstone to confirm its leader: %v: %s", err, p.barrierHint(err)) // not %w, because no event is at fault
 	}
 }
 
-func barrierHint(err error) string {
+func (p *Producer) barrierHint(err error) string {
 	kafka, answered := errors.AsType[*kerr.Error](err)
 	switch {
 	case !answered || kafka == kerr.RequestTimedOut:
 		return "check that the topic's replicas are running, and that each broker reaches the controller"
 	case kafka == kerr.TopicAuthorizationFailed:
 		return "check that the relay's user has Write on the topic"
+	case kafka == kerr.NotEnoughReplicas:
+		return p.noteNotEnoughReplicas(checkpointTopic)
 	case kafka.Retriable:
 		return retriableHint(kafka.Message)
 	}

@@ -36,7 +36,8 @@ type failureStats struct {
 	onRecord func(Refusal) // may be nil
 	delayed  atomic.Bool   // records are delayed, so kgo's debug log is parsed
 
-	isNew func(topic string) bool // the producer has just created the topic
+	isNew               func(topic string) bool          // the producer has just created the topic
+	onNotEnoughReplicas func(topic string) (hint string) // may be nil
 
 	mu struct {
 		sync.Mutex
@@ -151,9 +152,14 @@ func (s *failureStats) parseDebugLog(msg string, keyvals []any) {
 			continue
 		}
 
+		hint := retriableHint(f.Reason)
+		if f.Reason == kerr.NotEnoughReplicas.Message && s.onNotEnoughReplicas != nil {
+			hint = s.onNotEnoughReplicas(topic)
+		}
+
 		s.record(f)
 		if s.shouldLog(f.Reason) {
-			s.log.Warn("kafka returned a retriable error: retrying the records", "topic", topic, "reason", f.Reason, "remedy", retriableHint(f.Reason))
+			s.log.Warn("kafka returned a retriable error: retrying the records", "topic", topic, "reason", f.Reason, "remedy", hint)
 		}
 	}
 }
@@ -162,7 +168,7 @@ func (s *failureStats) parseDebugLog(msg string, keyvals []any) {
 func retriableHint(reason string) string {
 	switch reason {
 	case kerr.NotEnoughReplicas.Message, kerr.NotEnoughReplicasAfterAppend.Message:
-		return "restart the unavailable brokers: the topic has fewer replicas in sync than its min.insync.replicas"
+		return inSyncHint
 	case kerr.KafkaStorageError.Message:
 		return "check the broker's disk and log"
 	case kerr.ThrottlingQuotaExceeded.Message:

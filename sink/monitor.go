@@ -111,6 +111,7 @@ func (txs *transactions) warnIfBlocked(ctx context.Context) {
 		txs.ending.warned = true
 		txs.p.log.Warn("kafka cannot end the last transaction, which blocks all topics", "transactional_id", id, "partitions", partitions,
 			"reason", kerr.ConcurrentTransactions.Message,
-			"remedy", "at least one of these partitions has no leader or too few in-sync replicas: restart its brokers; pausing its topic does not help")
+			"remedy", "at least one of these partitions has no leader or too few in-sync replicas: restart its brokers, "+
+				"or lower a min.insync.replicas that exceeds its replication factor; pausing its topic does not help")
 	}
 }

@@ -11,7 +11,7 @@ import (
 type risk uint8
 
 const (
-	// min.insync.replicas is 1 in a multi-broker cluster: one broker failure can lose records.
+	// min.insync.replicas or the replication factor is 1 in a multi-broker cluster: one broker failure can lose records.
 	lowMinInSync risk = iota
 	// The topic's max.message.bytes is below KAFKA_MAX_MESSAGE_BYTES.
 	lowMessageLimit
@@ -50,8 +50,12 @@ func (f *riskFlags) set(r risk, present bool) bool {
 func (ts *topics) warnOfRisks(t *topic, brokers int) {
 	info := t.found
 	log := ts.p.log
-	if t.risks.set(lowMinInSync, brokers > 1 && info.minInSync == 1) {
-		log.Warn("a topic's min.insync.replicas is 1: a single broker failure can lose acknowledged records",
+	if t.risks.set(lowMinInSync, brokers > 1 && min(info.minInSync, info.replicas) == 1) {
+		message := "a topic's min.insync.replicas is 1: a single broker failure can lose acknowledged records"
+		if info.minInSync > 1 {
+			message = "a topic has only one replica, despite its min.insync.replicas: a single broker failure can lose acknowledged records"
+		}
+		log.Warn(message,
 			"topic", t.name, "replicas", info.replicas, "brokers", brokers,
 			"remedy", "give the topic 3 replicas and min.insync.replicas=2 (KAFKA_TOPIC_REPLICATION_FACTOR and KAFKA_TOPIC_CONFIG for new topics)")
 	}

@@ -1,6 +1,7 @@
 package topicdelay
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 )
@@ -72,11 +73,29 @@ func (r Report) Advice(command func(args string) string, canPause bool) string {
 	case r.Cause == NoSchema:
 		return "restore the registry, or the relay's access to it; if only this subject fails, see " + runbook
 	case r.Cause == Partition:
-		return "restore the partition's brokers"
+		return PartitionAdvice(r.Err, "restore the partition's brokers")
 	case r.Cause == Series, len(r.Topics) > Many:
 		return FloodAdvice + "; otherwise create the topics, or grant access to them"
 	}
 	return "create the topic, or grant the relay's user access to it"
+}
+
+// TooFewReplicas is the error of a topic that rejects every record although all its replicas are in sync.
+type TooFewReplicas struct {
+	Replicas, MinInSync int
+	Remedy              string
+}
+
+func (e *TooFewReplicas) Error() string {
+	return fmt.Sprintf("its replication factor is %d, and min.insync.replicas is %d", e.Replicas, e.MinInSync)
+}
+
+// PartitionAdvice returns the fix for an unavailable partition, which is forOutage unless its settings are at fault.
+func PartitionAdvice(err error, forOutage string) string {
+	if tooFew, ok := errors.AsType[*TooFewReplicas](err); ok {
+		return tooFew.Remedy
+	}
+	return forOutage
 }
 
 // First returns the topics that a message lists.
