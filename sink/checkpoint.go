@@ -153,6 +153,9 @@ func (l checkpointLog) scan(ctx context.Context, key string, from, to int64) ([]
 		if records.Err != nil {
 			return nil, fmt.Errorf("%w from offset %d: %w", errUndecodable, opts.Offset, records.Err)
 		}
+		if next == opts.Offset && next < partition.HighWatermark { // a broker stops at a batch whose length exceeds the segment
+			return nil, fmt.Errorf("%w from offset %d: the broker returns no complete batch", errUndecodable, next)
+		}
 		if next == opts.Offset {
 			return nil, fmt.Errorf("the fetch returned no records at offset %d of %d", next, l.end)
 		}

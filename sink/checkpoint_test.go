@@ -88,6 +88,8 @@ func TestUnreadableCheckpointIsAProblem(t *testing.T) {
 		"unsupported request": {answer{ErrorCode: kerr.UnsupportedVersion.Code}, true},
 		"damaged segment":     {answer{ErrorCode: kerr.CorruptMessage.Code}, true},
 		"wrong checksum":      {answer{RecordBatches: damaged}, true},
+		"wrong length":        {answer{HighWatermark: 100}, true},
+		"lagging new leader":  {answer{HighWatermark: 0}, false},
 		"another leader":      {answer{ErrorCode: kerr.NotLeaderForPartition.Code}, false},
 		"truncated log":       {answer{ErrorCode: kerr.OffsetOutOfRange.Code}, false},
 		"timeout":             {answer{ErrorCode: kerr.RequestTimedOut.Code}, false},
@@ -104,10 +106,37 @@ func TestUnreadableCheckpointIsAProblem(t *testing.T) {
 			t.Errorf("%s: got problem %q, hint %q and error %v", name, problem, hint, err)
 		}
 
-		isDamaged := c.answer.RecordBatches != nil || c.answer.ErrorCode == kerr.CorruptMessage.Code
+		isDamaged := c.answer.RecordBatches != nil || c.answer.HighWatermark > 0 || c.answer.ErrorCode == kerr.CorruptMessage.Code
 		if strings.Contains(hint, "delete the topic") != isDamaged {
 			t.Errorf("%s: got hint %q", name, hint)
 		}
+	}
+}
+
+func TestAdviceForDamagedCheckpointTopic(t *testing.T) {
+	t.Parallel()
+	s := startEventStream(t, kversion.Stable())
+	s.k.fake.ControlKey(kmsg.Fetch.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
+		response := request.ResponseKind().(*kmsg.FetchResponse)
+		response.Topics = []kmsg.FetchResponseTopic{{Partitions: []kmsg.FetchResponseTopicPartition{{HighWatermark: 100}}}}
+		return response, nil, true
+	})
+	if _, err := s.Resume(t.Context(), "shard"); err == nil || !strings.Contains(err.Error(), "run walrelay doctor") {
+		t.Errorf("the session ends with %v", err)
+	}
+
+	const create = "--create --topic walrelay.checkpoints --partitions 1 --config cleanup.policy=compact)"
+	hint := new(Config).unreadableTopicHint(errUndecodable)
+	if !strings.Contains(hint, create+", and start") || !strings.Contains(hint, "a key can end on an older event") {
+		t.Errorf("without KAFKA_TOPIC_CREATE, the advice is: %s", hint)
+	}
+
+	p := start(t, startFake(t), func(c *Config) {
+		c.TopicCreate = false
+		c.UnknownTopicWait = 0
+	})
+	if err := p.awaitTopic(t.Context(), checkpointTopic); err == nil || !strings.Contains(p.log.String(), create) {
+		t.Errorf("got error %v, and no complete command in the log", err)
 	}
 }
 

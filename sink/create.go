@@ -38,6 +38,15 @@ func (c *Config) newTopic(name string, minimal bool) kmsg.CreateTopicsRequestTop
 	return topic
 }
 
+// createCommand returns the command with which an operator creates a topic.
+func (c *Config) createCommand(name string) string {
+	command := c.toolCommand("kafka-topics.sh") + " --create --topic " + name
+	if name == checkpointTopic {
+		command += " --partitions 1 --config cleanup.policy=compact"
+	}
+	return command
+}
+
 // create creates the missing topics and schedules another lookup. A refusal can set topic.found. It returns an error
 // only if ctx is canceled.
 func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {

@@ -32,7 +32,7 @@ func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard 
 	key := c.transactionalID(shard)
 	value, err := peekCheckpoint(ctx, client, key)
 	if isLastingReadError(err) {
-		return fmt.Sprintf("topic %s cannot be read: %v", checkpointTopic, err), unreadableTopicHint(err), nil
+		return fmt.Sprintf("topic %s cannot be read: %v", checkpointTopic, err), c.unreadableTopicHint(err), nil
 	}
 	if err != nil {
 		return "", "", err
@@ -61,10 +61,18 @@ func isDamagedLog(err error) bool {
 }
 
 // unreadableTopicHint does not suggest a new transactional id, whose search would meet the same batch.
-func unreadableTopicHint(err error) string {
+func (c *Config) unreadableTopicHint(err error) string {
 	if !isDamagedLog(err) {
 		return "see the log of the broker that leads its partition 0"
 	}
-	return "the topic's data is damaged: stop all relays that use exactly-once on this cluster, delete the topic, and start them again; " +
-		"they create it if their ACLs allow that, and may then publish their latest events again"
+
+	create := "create it again (" + c.createCommand(checkpointTopic) + ")"
+	if c.TopicCreate {
+		create += " unless their ACLs let them do that"
+	}
+	return "the topic's data is damaged: stop all relays that use exactly-once on this cluster, delete the topic, " + create +
+		", and start them; they may then publish their latest events again, " + olderEventRisk
 }
+
+// olderEventRisk completes the advice that discards a checkpoint.
+const olderEventRisk = "so that a key can end on an older event"

@@ -113,7 +113,12 @@ func (p *Producer) readCheckpoint(ctx context.Context, client *kgo.Client, key s
 	if err != nil {
 		return nil, err
 	}
-	return log.last(ctx, key)
+
+	value, err := log.last(ctx, key)
+	if isDamagedLog(err) {
+		return nil, fmt.Errorf("%w; the topic's data is damaged: run walrelay doctor for the fix", err)
+	}
+	return value, err
 }
 
 // transactionalID returns the transactional id of an outbox, which is also the key of its checkpoint.
@@ -135,7 +140,7 @@ func parseCheckpoint(key string, value []byte) (checkpoint.Saved, error) {
 // damagedCheckpointHint suggests a new key. ACLs for the prefix of the old id also cover the new one.
 func (c *Config) damagedCheckpointHint() string {
 	return fmt.Sprintf("if the record is damaged, stop all replicas, and start them with KAFKA_TRANSACTIONAL_ID=%s-2; "+
-		"they may then publish this outbox's latest events again", c.TransactionalID)
+		"they may then publish this outbox's latest events again, "+olderEventRisk, c.TransactionalID)
 }
 
 // startSession discards the state of the previous session.
