@@ -31,6 +31,7 @@ import (
 	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
+	"walrelay/outbox"
 )
 
 // Options configure a Source.
@@ -66,8 +67,9 @@ type Source struct {
 
 	verified      atomic.Bool // Verify has opened a replication connection
 	warnedChanged atomic.Bool
-	warnedIgnored time.Time // used only by the stream, as is warnedZero
+	warnedIgnored time.Time // used only by the stream, as are the next two
 	warnedZero    bool
+	ignoredUntil  outbox.Position // the position after the last row that was counted as ignored
 
 	reportedSharedID time.Time // used only by the settle goroutine
 

@@ -14,6 +14,7 @@ type Metrics struct {
 	Received prometheus.Counter
 	Settled  prometheus.Counter
 	Removed  prometheus.Counter
+	Ignored  prometheus.Counter
 }
 
 // View holds the gauge values of the active source.
@@ -32,6 +33,8 @@ func NewMetrics(reg prometheus.Registerer, view func() View) Metrics {
 			Name: "walrelay_rows_settled_total", Help: "Rows marked as published or deleted, including rows that already were."}),
 		Removed: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_rows_removed_total", Help: "Published rows that the application deleted before the relay could mark or delete them."}),
+		Ignored: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_rows_ignored_total", Help: "New rows that were not published, because they were not pending. A lower bound while polling."}),
 	}
 
 	gauge := func(name, help string, value func(View) float64) prometheus.Collector {
@@ -44,7 +47,7 @@ func NewMetrics(reg prometheus.Registerer, view func() View) Metrics {
 		})
 	}
 
-	reg.MustRegister(m.Received, m.Settled, m.Removed,
+	reg.MustRegister(m.Received, m.Settled, m.Removed, m.Ignored,
 		gauge("walrelay_rows_in_flight", "Rows produced to Kafka and not yet acknowledged.", func(v View) float64 { return float64(v.InFlight) }),
 		gauge("walrelay_bytes_in_flight", "Bytes of the rows in flight.", func(v View) float64 { return float64(v.Bytes) }),
 		gauge("walrelay_rows_unsettled", "Rows acknowledged by Kafka and not yet marked or deleted.", func(v View) float64 { return float64(v.Unsettled) }),

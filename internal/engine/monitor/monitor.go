@@ -37,6 +37,8 @@ type Target struct {
 	DropsSlot   bool           // RELAY_MODE=auto, which drops a slot that retains too much WAL
 	Pool        *postgres.Pool // lends a connection for each sample; nil keeps one open
 	Pooled      func() int     // the number of tables in its pool; nil if it is in none
+
+	OnIgnored func(rows int, model *table.Model) // is told of the ignored rows that a sample finds; Peek needs none
 }
 
 // Relay is the monitored relay. Its methods must be safe for concurrent use and must not block.
@@ -56,6 +58,7 @@ type Monitor struct {
 	latest       atomic.Pointer[sample]  // nil before the first sample
 	sessionError atomic.Pointer[Failure] // kept after the relay has recovered
 	rate         atomic.Pointer[float64] // events per second of a pooled table
+	ignoredAtAck atomic.Int64            // Progress.Ignored at the last acknowledgement
 	stall        stallDetector
 	cycles       *cycleTimer
 	history      history
@@ -69,7 +72,7 @@ func New(target Target, r Relay, log *slog.Logger) *Monitor {
 func (m *Monitor) snapshot() Snapshot { return m.relay.Snapshot().present() }
 
 func (t *Target) newSampler(snapshot func() Snapshot) *sampler {
-	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}
+	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, onIgnored: t.OnIgnored, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}
 }
 
 // Run samples the relay and PostgreSQL until ctx is cancelled.
@@ -100,7 +103,9 @@ func (m *Monitor) trackProgress(ctx context.Context) {
 
 func (m *Monitor) observeProgress() Progress {
 	p := m.relay.Progress()
-	m.stall.observePublished(time.Now(), p.Published)
+	if m.stall.observePublished(time.Now(), p.Published) {
+		m.ignoredAtAck.Store(int64(p.Ignored))
+	}
 	m.sessionError.Store(m.lastSessionError(p))
 	return p
 }

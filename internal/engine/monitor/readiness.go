@@ -29,16 +29,19 @@ const (
 	stallGrace = 2 * sampleInterval
 )
 
-// observePublished records the total number of acknowledged events.
-func (d *stallDetector) observePublished(now time.Time, published int64) {
+// observePublished records the total number of acknowledged events, and reports whether it has changed.
+func (d *stallDetector) observePublished(now time.Time, published int64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	if published != d.mu.published {
-		d.mu.published = published
-		d.mu.acked = now
-		d.mu.pendingSince = time.Time{}
+	if published == d.mu.published {
+		return false
 	}
+
+	d.mu.published = published
+	d.mu.acked = now
+	d.mu.pendingSince = time.Time{}
+	return true
 }
 
 // observePending records whether the sample that started at began found pending rows.

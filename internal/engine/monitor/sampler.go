@@ -22,6 +22,7 @@ type sampler struct {
 	outbox      table.Outbox
 	slots       *slot.Manager
 	snapshot    func() Snapshot
+	onIgnored   func(rows int, model *table.Model)
 	pooled      bool
 	pollingOnly bool
 	peeking     bool // it takes at most two samples
@@ -41,7 +42,7 @@ type sampler struct {
 	wal    queueClock // the end of the WAL and the slot's position
 	stalls slot.StallFinder
 
-	zeroTime     zeroTimeCheck
+	ignored      ignoredSearch
 	lockWarnedAt time.Time
 
 	pace  pacer    // of the samples, without their counts
@@ -84,6 +85,7 @@ type sample struct {
 	Undated     bool                   // the pending rows may be far older than Oldest
 	Pending     int64                  // unacknowledged rows
 	Oldest      time.Duration          // how long the oldest pending row has waited since its commit
+	PendingIf   string                 // the SQL condition for pending rows
 	HasLeader   bool                   // some relay holds the advisory lock
 	Hidden      []*postgres.FatalError // one for each table in which row-level security hides rows
 	Paused      state.Pause
@@ -139,6 +141,7 @@ func (smp *sampler) read(ctx context.Context) (s sample, err error) {
 		return s, fmt.Errorf("table %s does not exist: run %s", smp.outbox.Table, smp.outbox.Command("migrate up"))
 	}
 
+	s.PendingIf = smp.server.Model.PendingSQL("")
 	for _, name := range smp.server.RestrictedTables() {
 		s.Hidden = append(s.Hidden, smp.outbox.HiddenRowsError(name))
 	}
@@ -167,7 +170,7 @@ func (smp *sampler) read(ctx context.Context) (s sample, err error) {
 	}
 
 	if s.Failed[backlogAge] == nil { // otherwise the table may be locked
-		err = smp.checkZeroTime(ctx, s.At, snap)
+		err = smp.searchIgnored(ctx, &s, snap)
 		if err != nil {
 			return s, err
 		}

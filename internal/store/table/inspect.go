@@ -37,6 +37,9 @@ type Info struct {
 	// ShardedByAggregateID is true if the table was split before it had its partition key column.
 	ShardedByAggregateID bool
 
+	// MarkMovesRows is true if marking a row changes a partition key. PostgreSQL then deletes the row and inserts it again.
+	MarkMovesRows bool
+
 	// RowSecurity is true if policies apply to this role on the outbox or the relay's own tables.
 	// Inspect accepts only unconditional policies.
 	RowSecurity bool
@@ -107,6 +110,10 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	}
 
 	if err := o.readPartitionedUUIDs(ctx, conn, &info); err != nil {
+		return info, err
+	}
+
+	if err := o.readMarkMovesRows(ctx, conn, &info); err != nil {
 		return info, err
 	}
 

@@ -1,35 +1,32 @@
 package table
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"slices"
 
-	"github.com/jackc/pgx/v5"
-
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/rowstatus"
 )
 
 // An ORM inserts the zero value of a time that its model does not allow to be NULL. That is the first day of
 // the year 1 in Go and .NET, which Npgsql writes as -infinity. Such a row counts as published.
 
-// Bounds of the search of HasZeroTime. A faulty model affects all of its rows, so a few suffice.
-const (
-	zeroTimeRows  = 100
-	zeroTimePages = 32
-)
+// PendingOnlyIfNull returns the columns that must be NULL in a pending row.
+func (m Model) PendingOnlyIfNull() (columns []string) {
+	if len(m.pending) == 0 && m.publishedAt != "" {
+		return []string{m.publishedAt}
+	}
+
+	for _, c := range m.pending {
+		if !slices.ContainsFunc(c.Values, func(value *string) bool { return value != nil }) {
+			columns = append(columns, c.Name)
+		}
+	}
+	return columns
+}
 
 // SkipsZeroTime reports whether a row is pending only while its published_at is NULL.
-func (m Model) SkipsZeroTime() bool {
-	if len(m.pending) == 0 {
-		return m.publishedAt != ""
-	}
-	return slices.ContainsFunc(m.pending, func(c rowstatus.Column) bool {
-		return c.Name == m.publishedAt && !slices.ContainsFunc(c.Values, func(value *string) bool { return value != nil })
-	})
-}
+func (m Model) SkipsZeroTime() bool { return slices.Contains(m.PendingOnlyIfNull(), m.publishedAt) }
 
 // ZeroTimeSQL returns the condition that a row would be pending, if its published_at were not a zero time.
 func (m Model) ZeroTimeSQL() string {
@@ -44,20 +41,6 @@ func (m Model) ZeroTimeSQL() string {
 		}
 	}
 	return condition
-}
-
-// HasZeroTime reports whether one of the newest rows satisfies ZeroTimeSQL.
-func (o *Outbox) HasZeroTime(ctx context.Context, conn *pgx.Conn, info Info) (found bool, err error) {
-	if !info.Model.SkipsZeroTime() {
-		return false, nil
-	}
-
-	recent := o.RecentRowsSQL(info, info.Model.ZeroTimeSQL(), zeroTimeRows, zeroTimePages)
-	err = postgres.Once(ctx, conn, "/* walrelay:zero-time */ SELECT coalesce(bool_or(zero), false) FROM ("+recent+") t (zero)").Scan(&found)
-	if err != nil {
-		return false, fmt.Errorf("look for a zero time in %s: %w", o.Table, err)
-	}
-	return found, nil
 }
 
 // AdviseZeroTime describes the rows of ZeroTimeSQL, how to prevent them, and the statement that makes them pending.

@@ -1,13 +1,10 @@
 package tables
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
 
-	"walrelay/checkpoint"
-	"walrelay/internal/store/table"
 	"walrelay/test/integration/fixture"
 )
 
@@ -51,38 +48,5 @@ func TestZeroTimeAsPublishedAt(t *testing.T) {
 			f.DB.Exec(t, "UPDATE "+strings.ReplaceAll(advice, `\"`, `"`))
 			f.Events(t, 1)
 		})
-	}
-}
-
-// Random ids do not show which rows are new, and the search must not read the table instead.
-func TestZeroTimeSearchReadsFewPages(t *testing.T) {
-	t.Parallel()
-	f := fixture.New(t)
-	f.Setenv("OUTBOX_COLUMN_ID", "event_id")
-	conn := f.DB.Connect(t)
-	o, err := table.NewOutbox(f.DB.URL(), f.Config(t).Outbox, checkpoint.Mark, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	v, err := o.Describe(t.Context(), conn)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) " +
-		"SELECT 'Order', n, repeat('x', 800), %s FROM generate_series(1, %d) n"
-	f.DB.Exec(t, fmt.Sprintf(insert, "now()", 5000)+"; ANALYZE outbox")
-	f.DB.Exec(t, fmt.Sprintf(insert, "'0001-01-01'", 1))
-	tx, err := conn.Begin(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	found, err := o.HasZeroTime(t.Context(), conn, v)
-	var pages int
-	err = errors.Join(err, tx.QueryRow(t.Context(), "SELECT pg_stat_get_xact_blocks_fetched($1)", v.TableOID).Scan(&pages))
-	if err != nil || !found || pages > 40 {
-		t.Errorf("found: %v, after reading %d of more than 500 pages: %v", found, pages, err)
 	}
 }

@@ -1,0 +1,90 @@
+package monitor
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/internal/engine/delivery"
+)
+
+func TestWhenTheSearchForIgnoredRowsIsDue(t *testing.T) {
+	now := time.Now()
+	leader := Progress{Leader: true, Since: now.Add(-time.Hour)}
+	just := ignoredSearch{checked: now.Add(-sampleInterval), session: leader.Since}
+	earlier := ignoredSearch{checked: now.Add(-searchInterval), session: leader.Since}
+	for name, c := range map[string]struct {
+		search             ignoredSearch
+		progress           Progress
+		streamCounts, want bool
+	}{
+		"a standby":                 {},
+		"paused":                    {progress: Progress{Leader: true, Paused: true}},
+		"a stream that has started": {progress: leader, streamCounts: true, want: true},
+		"a stream later":            {search: earlier, progress: leader, streamCounts: true},
+		"polling, just checked":     {search: just, progress: leader},
+		"polling later":             {search: earlier, progress: leader, want: true},
+		"polling in a new session":  {search: just, progress: Progress{Leader: true, Since: now}, want: true},
+	} {
+		if got := c.search.due(now, c.progress, c.streamCounts); got != c.want {
+			t.Errorf("%s: due is %v", name, got)
+		}
+	}
+}
+
+func TestMarkedNothing(t *testing.T) {
+	idle := Progress{Leader: true, Since: time.Now(), Received: 7, Settled: 7}
+	if !markedNothing(idle, idle) || markedNothing(Progress{}, idle) {
+		t.Error("want true for an idle leader, but not at its first check")
+	}
+
+	for name, change := range map[string]func(*Progress){
+		"another session":           func(p *Progress) { p.Since = p.Since.Add(time.Second) },
+		"no longer the leader":      func(p *Progress) { p.Leader = false },
+		"paused":                    func(p *Progress) { p.Paused = true },
+		"a mark":                    func(p *Progress) { p.Settled++ },
+		"a mark not yet counted":    func(p *Progress) { p.Received++ },
+		"an earlier row's due mark": func(p *Progress) { p.Counts = delivery.Counts{Unsettled: 1} },
+	} {
+		after := idle
+		change(&after)
+		if markedNothing(idle, after) {
+			t.Errorf("%s: the relay's own marks would count as ignored rows", name)
+		}
+	}
+}
+
+func TestIgnoredRowsAreReportedWhileNothingIsPublished(t *testing.T) {
+	r := new(constantRelay)
+	m := New(Target{}, r, slog.New(slog.DiscardHandler))
+	expect := func(situation, want string) {
+		t.Helper()
+		m.observeProgress()
+		got := ""
+		for _, todo := range m.ignoredToDo(r.snap, &sample{PendingIf: "status = 'NEW'"}) {
+			got += todo.Text
+		}
+		if !strings.Contains(got, want) || (got == "") != (want == "") {
+			t.Errorf("%s: the status has %q, want %q", situation, got, want)
+		}
+	}
+
+	expect("at the start", "")
+	r.snap.Progress.Ignored = 2
+	expect("only ignored rows", "2 so far, and nothing has been published since. A row is pending if status = 'NEW'")
+
+	r.snap.Progress.Published = 1
+	expect("an event follows", "")
+	m.stall.mu.acked = time.Now().Add(-stalledAfter)
+	expect("a minute after that event", "")
+
+	r.snap.Progress.Ignored = 5
+	expect("further rows", "3 so far")
+	m.stall.mu.acked = time.Now()
+	expect("further rows soon after an event", "")
+
+	m.stall.mu.acked = time.Time{}
+	r.snap.Standby = true
+	expect("a former leader", "")
+}
