@@ -3,6 +3,7 @@ package simulation
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -125,6 +126,7 @@ func (w *world) check(consumed []*kgo.Record) {
 	for _, txn := range txns {
 		delete(w.commits, txn)
 	}
+	w.checkIgnored(slices.AppendSeq(slices.Clone(txns), maps.Keys(w.commits)))
 
 	for txn := range w.commits {
 		for _, e := range w.eventsOf([]*pgfake.Txn{txn}) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/caarlos0/env/v11"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/checkpoint"
@@ -24,6 +25,7 @@ type process struct {
 	host          string
 	relay         *relay.Relay
 	options       relay.Options
+	metrics       *prometheus.Registry
 	pool          *tablePool // nil unless the table is pooled
 	shard         shard.ID
 	mode          relay.Mode
@@ -202,6 +204,9 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	}
 
 	p.options = o
+	p.metrics = prometheus.NewRegistry()
+	o.Registry = p.metrics
+	o.Member.OwnMonitoring = true // pgfake cannot answer the monitor
 	p.relay, err = relay.New(o)
 	if err != nil {
 		return nil, nil, err
