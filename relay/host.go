@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"walrelay/internal/conn/clusterid"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/monitor"
@@ -25,6 +26,7 @@ type host struct {
 
 	lockedDelay time.Duration // the least backoff after a session has met a lock
 
+	cluster  *clusterid.Watcher // of the producer
 	records  records
 	queries  *postgres.Pool          // for periodic queries; nil if the relay opens its own connections
 	monitors []func(context.Context) // run until the relay begins to stop

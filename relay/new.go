@@ -19,6 +19,7 @@ import (
 	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/polling"
 	"walrelay/replication"
@@ -91,7 +92,9 @@ func New(o Options) (*Relay, error) {
 	}
 
 	r.monitor = monitor.New(target, (*monitored)(r), o.Log)
-	o.Registry.MustRegister(r.monitor)
+	o.Registry.MustRegister(r.monitor, prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "walrelay_cluster_differs", Help: "1 while this relay is a standby with another Kafka cluster than the leader."},
+		func() float64 { return delivery.Bit(r.source.leaderDifferences().Has(state.ClusterVariable)) }))
 
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,
 		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, IsStandby: r.source.isStandby, Registry: o.Registry, Log: o.Log}
@@ -228,7 +231,8 @@ func (o Options) setup() (setup.Settings, error) {
 		Database: o.Database, URLFile: o.URLFile, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish, Router: o.Router,
 		Slot: o.Replication.Slot, Publication: o.Replication.Publication, MessagePrefix: o.Replication.MessagePrefix,
 		Shard: id, OID: o.Member.TableOID, Program: table.Program(o.Member.Program), Dial: o.Dial, KeepDeadLetters: o.Relay.KeepDeadLetters,
-		RowLimit: o.Kafka.RowLimit(), Encoded: o.Kafka.Schemas.URL != "",
+		RowLimit: o.Kafka.RowLimit(), Encoded: o.Kafka.Schemas.URL != "", Partitioner: string(o.Kafka.Partitioner),
+		PublishExisting: o.Relay.ExistingRows == PublishRows,
 	}, err
 }
 

@@ -50,6 +50,7 @@ func (s *sources) monitorFitness(ctx context.Context) {
 	for due := time.Now(); ctx.Err() == nil; _ = timing.Sleep(ctx, fitnessInterval) {
 		due = s.checkFitness(ctx, due)
 		s.checkResume(ctx)
+		s.storeRouting(ctx)
 	}
 }
 
@@ -58,12 +59,14 @@ func (s *sources) checkFitness(ctx context.Context, due time.Time) time.Time {
 	switch {
 	case s.view().Standby:
 		s.fitness.disconnected.Store(false)
-		if !time.Now().Before(due) && (s.host.reverifies || s.fitness.err() != nil || s.service.unconfirmed) {
+		if !time.Now().Before(due) && (s.host.reverifies || s.fitness.err() != nil || s.needsComparison()) {
 			return time.Now().Add(s.host.interval(s.updateFitness(ctx), true))
 		}
 	case s.Ready() == nil: // a session that publishes has passed the same checks
 		s.fitness.disconnected.Store(false)
 		s.fitness.problem.Store(nil)
+		s.standby.observe(nil)
+		s.standby.incomplete = true
 		return time.Now().Add(verifyInterval)
 	}
 	return due
@@ -72,7 +75,12 @@ func (s *sources) checkFitness(ctx context.Context, due time.Time) time.Time {
 // updateFitness verifies the standby and returns the delay before the next verification.
 func (s *sources) updateFitness(ctx context.Context) time.Duration {
 	previous := s.fitness.err()
-	s.service.unconfirmed = false // verify may not get as far as the comparison
+	s.standby.unconfirmed = false // verify may not get as far as the comparison
+	s.standby.incomplete = false
+	if s.standby.last.Has(state.ClusterVariable) {
+		s.pub.sink.Probe(ctx) // an idle client has not noticed if the cluster was replaced
+	}
+
 	err := s.verify(ctx, previous != nil)
 	switch {
 	case err == nil:
@@ -80,7 +88,7 @@ func (s *sources) updateFitness(ctx context.Context) time.Duration {
 		if previous != nil && previous != errUnverified {
 			s.log.Info("this standby can take over again")
 		}
-		if s.service.unconfirmed {
+		if s.standby.unconfirmed {
 			return reverifyDelay
 		}
 		return verifyInterval
@@ -184,7 +192,7 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 	if err != nil {
 		return err
 	}
-	s.compareService(ctx, conn, info, last)
+	s.compareWithLeader(ctx, conn, info, last)
 	if s.wal == nil {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -46,13 +47,7 @@ const (
 
 // topic returns ROUTER_TOPIC, or the format's default.
 func (c *Config) topic() string {
-	switch {
-	case c.Topic != "":
-		return c.Topic
-	case c.Format == formatDebezium:
-		return "outbox.event.{aggregate_type}"
-	}
-	return "{service}.{aggregate}.{event}"
+	return cmp.Or(c.Topic, identity.DefaultTopic(identity.Format(c.Format)))
 }
 
 // Validate returns all configuration errors, each starting with the name of its variable. Errors

@@ -4,6 +4,8 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"time"
+
+	"walrelay/internal/conn/clusterid"
 )
 
 // A risk is a topic configuration that works but is probably unintended. It is logged once per
@@ -81,7 +83,7 @@ func (t *topic) warnOfChanges(log *slog.Logger) {
 	case before.partitions == 0: // the first lookup
 	case isReplaced(before.id, now.id):
 		if t.name != checkpointTopic { // it has no events
-			log.Warn("a topic was replaced: the events that were published to it before are gone", "topic", t.name, "remedy", auditAdvice)
+			log.Warn("a topic was replaced: the events that were published to it before are gone", "topic", t.name, "remedy", clusterid.AuditAdvice)
 		}
 	case before.partitions != now.partitions:
 		t.risks[partitionsChanged].Store(true)

@@ -22,8 +22,13 @@ var settingsLiterals = regexp.MustCompile(`SELECT E?'([^']*)', \d+, \d+, system_
 // handleSettings registers the statements with which a relay changes from keep to mark.
 func (s *Server) handleSettings() {
 	s.Handle(Statement{Match: Tagged("settings-write"), Run: s.writeSettings})
-	// A simulated database is never renamed, so the stored names cannot matter.
-	s.Handle(Statement{Match: Tagged("naming-write"), Run: func(c *Call) ([][]any, error) { return nil, s.awaitState(c) }})
+	// A simulated database is never renamed, and the stored routing causes only warnings, so these values cannot matter.
+	for _, tag := range []string{"naming-write", "routing-write"} {
+		s.Handle(Statement{Match: Tagged(tag), Run: func(c *Call) ([][]any, error) {
+			c.Tag = "UPDATE 1"
+			return nil, s.awaitState(c)
+		}})
+	}
 
 	s.Handle(Statement{
 		Match: Tagged("settings-read"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"settings", pgtype.JSONOID}},

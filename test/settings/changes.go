@@ -6,6 +6,7 @@ type Outcome string
 const (
 	Harmless Outcome = "harmless" // the stored value does not affect the next relay
 	Handled  Outcome = "handled"  // the relay adapts what is stored
+	Reported Outcome = "reported" // the relay logs a warning, and does nothing else
 	Refused  Outcome = "refused"  // the relay publishes nothing and names the fix
 )
 
@@ -14,11 +15,14 @@ type Stored struct {
 	Name string
 	In   string
 	// Outcomes has several entries if the outcome depends on the values. test/integration/upgrades
-	// fails unless it exercises each of them.
+	// fails unless it exercises each of them, and TestDifferences does so for Reported.
 	Outcomes []Outcome
 }
 
-const routes = "the topic and key of each dead letter"
+const (
+	routes  = "the topic and key of each dead letter"
+	routing = "the routing in walrelay_state, which only causes a warning"
+)
 
 // AllStored returns the stored settings. docs/reference/configuration.md lists them for users.
 func AllStored() []Stored {
@@ -39,10 +43,10 @@ func AllStored() []Stored {
 		{"OUTBOX_COLUMN_PUBLISHED_AT", "the settings in walrelay_state, and the outbox's rows", is{Refused}},
 		{"OUTBOX_PENDING", "the settings in walrelay_state, and the outbox's rows", is{Refused}},
 		{"OUTBOX_COLUMN_AGGREGATE_TYPE", routes, is{Handled}},
-		{"OUTBOX_COLUMN_AGGREGATE_ID", routes + ", and the sharding record", is{Handled, Refused}},
+		{"OUTBOX_COLUMN_AGGREGATE_ID", routes + ", the sharding record, and " + routing, is{Handled, Refused}},
 		{"OUTBOX_COLUMN_EVENT_TYPE", routes, is{Handled}},
 		{"OUTBOX_COLUMN_TOPIC", routes, is{Handled}},
-		{"OUTBOX_COLUMN_PARTITION_KEY", routes + ", and the sharding record", is{Handled, Refused}},
+		{"OUTBOX_COLUMN_PARTITION_KEY", routes + ", the sharding record, and " + routing, is{Handled, Refused}},
 
 		{"REPLICATION_SLOT", "the slot record and the progress in walrelay_state", is{Handled, Refused}},
 		{"REPLICATION_PUBLICATION", "the publication record, the progress and the checkpoint record", is{Handled, Refused}},
@@ -51,12 +55,16 @@ func AllStored() []Stored {
 		{"POLLING_NOTIFY_CHANNEL", "the NOTIFY trigger", is{Harmless}},
 
 		{"ROUTER_SERVICE", routes + ", and the settings in walrelay_state", is{Handled}},
-		{"ROUTER_TOPIC", routes, is{Handled}},
-		{"ROUTER_TOPIC_MAP", routes, is{Handled}},
-		{"ROUTER_FORMAT", routes, is{Handled}},
-		{"ROUTER_TOPIC_REGEX", routes, is{Handled}},
-		{"ROUTER_TOPIC_RENAME", routes, is{Handled}},
+		{"ROUTER_TOPIC", routes + ", and " + routing, is{Handled}},
+		{"ROUTER_TOPIC_MAP", routes + ", and " + routing, is{Handled}},
+		{"ROUTER_FORMAT", routes + ", and " + routing, is{Handled}},
+		{"ROUTER_TOPIC_REGEX", routes + ", and " + routing, is{Handled}},
+		{"ROUTER_TOPIC_RENAME", routes + ", and " + routing, is{Handled}},
+		{"ROUTER_KEY_CONVERTER", routing, is{Reported}},
+		{"ROUTER_SCHEMA_REGISTRY_URL", routing, is{Reported}},
 
+		{"KAFKA_BROKERS", routing, is{Reported}},
+		{"KAFKA_PARTITIONER", routing, is{Reported}},
 		{"KAFKA_TOPIC_PARTITIONS", "the topics that the relay has created", is{Harmless}},
 		{"KAFKA_TOPIC_REPLICATION_FACTOR", "the topics that the relay has created", is{Harmless}},
 		{"KAFKA_TOPIC_CONFIG", "the topics that the relay has created", is{Harmless}},

@@ -16,11 +16,11 @@ const unstored = `
 	OUTBOX_COLUMN_PAYLOAD OUTBOX_COLUMN_HEADERS OUTBOX_COLUMN_CREATED_AT OUTBOX_COLUMN_ATTEMPTS OUTBOX_COLUMN_ERROR
 	OUTBOX_PUBLISHED REPLICATION_STATUS_INTERVAL REPLICATION_MAX_RETAINED_WAL REPLICATION_RETRY_INTERVAL
 	POLLING_INTERVAL POLLING_BATCH_ROWS POLLING_BATCH_BYTES POLLING_NOTIFY
-	ROUTER_TOPIC_ALLOW ROUTER_HEADERS ROUTER_PARTITION ROUTER_TIMESTAMP ROUTER_SOURCE ROUTER_KEY_CONVERTER ROUTER_VALUE_CONVERTER
+	ROUTER_TOPIC_ALLOW ROUTER_HEADERS ROUTER_PARTITION ROUTER_TIMESTAMP ROUTER_SOURCE ROUTER_VALUE_CONVERTER
 	ROUTER_HEADER_CONVERTER ROUTER_ENVELOPE ROUTER_EXPAND_JSON ROUTER_TOMBSTONE_ON_EMPTY ROUTER_ENVELOPE_NAMESPACE ROUTER_BINARY_HANDLING
 	ROUTER_DECIMAL_HANDLING ROUTER_TIME_PRECISION ROUTER_LEGACY_ENCODING
-	ROUTER_SCHEMA_REGISTRY_URL ROUTER_SCHEMA_CHECK ROUTER_SCHEMA_SUBJECT ROUTER_SCHEMA_RECORD ROUTER_SCHEMA_VERSION ROUTER_SCHEMA_REFRESH
-	KAFKA_COMPRESSION KAFKA_PARTITIONER KAFKA_LINGER KAFKA_MAX_MESSAGE_BYTES KAFKA_MAX_REQUEST_BYTES KAFKA_TOPIC_CREATE
+	ROUTER_SCHEMA_CHECK ROUTER_SCHEMA_SUBJECT ROUTER_SCHEMA_RECORD ROUTER_SCHEMA_VERSION ROUTER_SCHEMA_REFRESH
+	KAFKA_COMPRESSION KAFKA_LINGER KAFKA_MAX_MESSAGE_BYTES KAFKA_MAX_REQUEST_BYTES KAFKA_TOPIC_CREATE
 	KAFKA_TRANSACTION_INTERVAL KAFKA_PARTITION_WAIT KAFKA_UNKNOWN_TOPIC_WAIT RELAY_PIPELINES REPLICATION_SLOT_BUDGET RELAY_CONNECTION_BUDGET
 	RELAY_POOL_WORKERS`
 
@@ -30,7 +30,8 @@ func isStored(name string) bool {
 
 func TestEverySettingIsStoredOrNot(t *testing.T) {
 	for _, s := range table {
-		if isStored(s.Name) == (s.Reason != "" || slices.Contains(strings.Fields(unstored), s.Name)) {
+		excused := s.Reason != "" && s.Name != state.ClusterVariable // the addresses are not stored, but their cluster's id is
+		if isStored(s.Name) == (excused || slices.Contains(strings.Fields(unstored), s.Name)) {
 			t.Errorf("list %s either in AllStored, with the outcome of a change, or in unstored", s.Name)
 		}
 	}
@@ -40,8 +41,9 @@ func TestEverySettingIsStoredOrNot(t *testing.T) {
 }
 
 func TestSettingsInTheStateTableAreListed(t *testing.T) {
-	for _, field := range reflect.VisibleFields(reflect.TypeFor[state.Settings]()) {
-		if field.Anonymous { // its fields follow
+	routing, _ := reflect.TypeFor[state.Settings]().FieldByName("Routing")
+	for _, field := range append(reflect.VisibleFields(reflect.TypeFor[state.Settings]()), reflect.VisibleFields(routing.Type)...) {
+		if field.Anonymous || field.Name == routing.Name { // its fields follow
 			continue
 		}
 
@@ -53,6 +55,10 @@ func TestSettingsInTheStateTableAreListed(t *testing.T) {
 			key = "after_publish"
 		case "mark_column":
 			key = "published_at"
+		case "cluster":
+			key = "brokers"
+		case "registry":
+			key = "registry_url"
 		}
 
 		suffix := "_" + strings.ToUpper(key)

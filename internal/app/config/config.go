@@ -272,7 +272,8 @@ func (c Config) Setup() setup.Settings {
 	return setup.Settings{
 		Database: c.Database.URL, URLFile: c.Database.File, Outbox: c.Outbox, AfterPublish: c.Relay.AfterPublish, Router: c.Router,
 		Slot: c.Replication.Slot, Publication: c.Replication.Publication, MessagePrefix: c.Replication.MessagePrefix, KeepDeadLetters: c.Relay.KeepDeadLetters,
-		RowLimit: c.Kafka.RowLimit(), Encoded: c.Kafka.Schemas.URL != "",
+		RowLimit: c.Kafka.RowLimit(), Encoded: c.Kafka.Schemas.URL != "", Partitioner: string(c.Kafka.Partitioner),
+		PublishExisting: c.Relay.ExistingRows == relay.PublishRows,
 	}
 }
 

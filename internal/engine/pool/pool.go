@@ -95,7 +95,7 @@ func New(o Options) (*Pool, error) {
 		w := newWorker(p, o.Log.With("worker", i))
 		labelled := prometheus.WrapRegistererWith(prometheus.Labels{"worker": strconv.Itoa(i)}, o.Registry)
 		var err error
-		w.kafka, err = sink.NewShared(o.Kafka, labelled, w.log, o.KafkaOpts...)
+		w.kafka, err = sink.NewShared(o.Kafka, labelled, w.log, w.cluster.AddTo(o.KafkaOpts)...)
 		if err != nil {
 			p.closeProducers()
 			return nil, err

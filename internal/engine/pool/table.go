@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"walrelay/internal/conn/clusterid"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/statement"
 	"walrelay/internal/engine/delivery"
@@ -69,6 +70,9 @@ func (t *Table) Hosting() delivery.Hosting {
 
 // Producer returns the worker's producer. Produce to it only during a turn.
 func (t *Table) Producer() *sink.Producer { return t.worker.kafka.Producer }
+
+// Cluster knows the Kafka cluster of the worker's producer.
+func (t *Table) Cluster() *clusterid.Watcher { return &t.worker.cluster }
 
 // Pool returns the table's pool.
 func (t *Table) Pool() *Pool { return t.worker.pool }

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/base/timing"
+	"walrelay/internal/conn/clusterid"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/statement"
 	"walrelay/internal/store/leader"
@@ -34,6 +35,7 @@ const (
 type worker struct {
 	pool     *Pool
 	kafka    *sink.Shared
+	cluster  clusterid.Watcher // of kafka
 	log      *slog.Logger
 	tables   atomic.Int64
 	holder   atomic.Pointer[Table] // nil between turns

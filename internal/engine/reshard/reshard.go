@@ -244,6 +244,7 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 			settings.Selection = state.Selection{}
 		}
 		settings.Naming = cmp.Or(settings.Naming, s.settings.Naming)
+		settings.Routing = cmp.Or(settings.Routing, s.settings.Routing)
 		settings.Marking = settings.Latest(s.settings.Marking)
 	}
 

@@ -3,12 +3,16 @@
 package setup
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/format/identity"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
@@ -23,7 +27,9 @@ type Settings struct {
 	Outbox            outbox.Config
 	AfterPublish      checkpoint.AfterPublish
 	KeepDeadLetters   bool
+	PublishExisting   bool // RELAY_EXISTING_ROWS=publish
 	Router            router.Config
+	Partitioner       string
 
 	RowLimit int  // bytes; also limits a value that the router expands. 0 is no limit.
 	Encoded  bool // a value may be sent as Avro or Protobuf, which can be far smaller than its JSON
@@ -102,7 +108,33 @@ func Routed(s Settings) (*table.Outbox, *router.Router, error) {
 	o.MissingColumn = r.Missing
 	o.Service = r.Service()
 	o.ServiceSet = s.Router.Service != ""
+	o.Routing = s.routing()
 	return o, r, nil
+}
+
+// routing applies the defaults, so that setting a variable to its default is no change.
+func (s Settings) routing() table.Routing {
+	entries := strings.Split(strings.Join(strings.Fields(s.Router.TopicMap), ""), ",")
+	slices.Sort(entries)
+
+	format := identity.Format(s.Router.Format)
+	r := table.Routing{
+		Topic:       cmp.Or(s.Router.Topic, identity.DefaultTopic(format)),
+		TopicMap:    strings.Trim(strings.Join(entries, ","), ","),
+		TopicRegex:  s.Router.TopicRegex,
+		TopicRename: s.Router.TopicRename,
+		AggregateID: s.Outbox.Columns.AggregateID,
+		Format:      s.Router.Format,
+		Partitioner: cmp.Or(s.Partitioner, "murmur2"),
+		Registry:    s.Encoded,
+	}
+
+	if format == identity.Debezium {
+		r.KeyConverter = cmp.Or(s.Router.KeyConverter, "string")
+	} else {
+		r.PartitionKey = s.Outbox.Columns.PartitionKey
+	}
+	return r
 }
 
 // Connected is like Outbox for a caller that has a connection and a parsed name instead of
@@ -127,6 +159,7 @@ func (s Settings) complete(o table.Outbox) *table.Outbox {
 	o.ReadOnly = s.readOnly
 	o.Program = s.Program
 	o.KeepsDeadLetters = s.KeepDeadLetters
+	o.PublishesExisting = s.PublishExisting
 	o.HadRelay = state.HadRelay
 	o.DroppedMark = state.DroppedMark
 	return &o

@@ -25,6 +25,14 @@ const (
 	CloudEventsJSON Format = "cloudevents-json" // structured content mode
 )
 
+// DefaultTopic returns the topic template of a format if ROUTER_TOPIC is unset.
+func DefaultTopic(f Format) string {
+	if f == Debezium {
+		return "outbox.event.{aggregate_type}"
+	}
+	return "{service}.{aggregate}.{event}"
+}
+
 // The headers that identify an event and its delivery.
 const (
 	NativeIDHeader      = "event_id"

@@ -80,6 +80,11 @@ func (t Table) checkSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 	if err := last.checkNaming(t.outbox); err != nil {
 		return last, false, err
 	}
+	if last.Pending != last.MarkColumn { // the condition came from OUTBOX_PENDING
+		if err := t.outbox.CheckLostCondition(ctx, conn, info, last.Pending); err != nil {
+			return last, false, err
+		}
+	}
 
 	switch {
 	case t.outbox.AfterPublish == checkpoint.Keep:

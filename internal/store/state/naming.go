@@ -8,9 +8,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/plain"
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/leader"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/table"
 )
@@ -67,27 +65,4 @@ func (n Naming) checkNaming(o *table.Outbox) error {
 		Remedy: fmt.Sprintf("set ROUTER_SERVICE=%s to continue the existing topics, or ROUTER_SERVICE=%s if this is a copy that needs its own",
 			n.Service, now.Service),
 	}
-}
-
-// OtherService returns the service name in the topics of the shard's running leader, if it differs from this
-// relay's. Otherwise it returns "". last is the stored Naming.
-func (t Table) OtherService(ctx context.Context, conn *pgx.Conn, info table.Info, last Naming) (string, error) {
-	if last.Service == "" || t.outbox.Service == "" || last.Service == t.outbox.Service {
-		return "", nil
-	}
-
-	holders, err := leader.ReadHolders(ctx, conn, info.TableOID)
-	if err != nil || !holders.Shards[t.outbox.Shard] {
-		return "", err
-	}
-	return last.Service, nil
-}
-
-// AdviseOtherService explains a result of OtherService.
-func (t Table) AdviseOtherService(other string) (warning, remedy string) {
-	warning = fmt.Sprintf("the leader of table %s has ROUTER_SERVICE=%s, and this relay %s: all events of the table go to the topics of whichever is the leader",
-		t.outbox.Table, plain.Quote(other), plain.Quote(t.outbox.Service))
-	remedy = fmt.Sprintf("give each service its own table, with OUTBOX_TABLE and %s; if both are one service, set ROUTER_SERVICE=%s, unless you are renaming it",
-		t.outbox.Command("migrate up"), plain.Quote(other))
-	return warning, remedy
 }

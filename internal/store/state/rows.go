@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 
@@ -289,6 +290,14 @@ type Settings struct {
 	Naming
 	Marking
 	Selection
+
+	Routing table.Routing `json:"routing,omitzero"` // zero if the last leader has not stored it; see routingOwner
+}
+
+// routingOwner is stored with the Settings. Releases up to 83c59149 leave a Routing in place although it is not theirs,
+// and replace only the name of the last leader. Later ones write that name twice, so a Routing counts if both are equal.
+type routingOwner struct {
+	Owner Process `json:"routing_of,omitempty"`
 }
 
 // Selection records which rows the last leader took for pending, and where it marked them. It is zero with keep.

@@ -28,16 +28,24 @@ func (t Table) queueSettings(ctx context.Context, b *postgres.Batch, info table.
 	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:settings-read */ SELECT coalesce(s.snapshot, '{}')::json FROM %s s, pg_control_system() c
 WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = %d AND s.system_id = c.system_identifier AND %s) ORDER BY s.outbox <> $1, s.updated_at DESC LIMIT 1`,
 		t.SQLName(), settingsRow, info.TableOID, t.sameShardSQL()), t.Name())
-	return func() (s Settings, err error) {
-		err = rows.Scan(&s)
-		if err != nil && !errors.Is(err, pgx.ErrNoRows) {
-			return s, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
+	return func() (Settings, error) {
+		var entry struct {
+			Settings
+			LastLeader
+			routingOwner
 		}
-		return s, nil
+		if err := rows.Scan(&entry); err != nil && !errors.Is(err, pgx.ErrNoRows) {
+			return Settings{}, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
+		}
+
+		if entry.Owner != entry.Process {
+			entry.Routing = table.Routing{}
+		}
+		return entry.Settings, nil
 	}
 }
 
-// Matches reports whether the settings are equal, apart from their Naming, Marking and Selection.
+// Matches reports whether the settings are equal, apart from their Naming, Marking, Selection and Routing.
 func (s Settings) Matches(other Settings) bool {
 	return s.Delivery == other.Delivery && s.AfterPublish == other.AfterPublish
 }
@@ -70,24 +78,44 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 	return nil
 }
 
-// AmendSettings replaces the Naming and the Selection of the stored settings. Unlike WriteSettings, it preserves the LastLeader.
-func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, s Settings) error {
+// AmendSettings replaces the Naming, the Selection and the Routing of the stored settings. Unlike WriteSettings, it
+// preserves the LastLeader. It finds nothing while the settings of a renamed table are stored under its old name.
+func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, s Settings) (found bool, err error) {
 	text, err := json.Marshal(struct {
 		Naming
 		Selection
-	}{s.Naming, s.Selection})
+		Routing table.Routing `json:"routing"`
+	}{s.Naming, s.Selection, s.Routing})
 	if err != nil {
-		return err
+		return false, err
 	}
 
-	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
-UPDATE %s SET snapshot = (snapshot::jsonb - 'service' - 'pending' - 'mark_column' || %s::jsonb)::text, updated_at = now() WHERE outbox = %s AND shard = %d%s`,
+	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
+UPDATE %s SET snapshot = (snapshot::jsonb - 'service' - 'pending' - 'mark_column' || %s::jsonb
+  || jsonb_build_object('routing_of', snapshot::jsonb -> 'poller'))::text, updated_at = now() WHERE outbox = %s AND shard = %d%s`,
 		t.SQLName(), postgres.Literal(string(text)), postgres.Literal(t.Name()), settingsRow, t.outbox.GuardSQL("AND")))
 	if err != nil {
-		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+		return false, fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
 	}
 
-	return nil
+	return tag.RowsAffected() > 0, nil
+}
+
+// StoreRouting replaces the stored Routing if the process is the last leader, so conn need not hold the advisory lock.
+func (t Table) StoreRouting(ctx context.Context, conn *pgx.Conn, r table.Routing, process Process) (stored bool, err error) {
+	text, err := json.Marshal(r)
+	if err != nil {
+		return false, err
+	}
+
+	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:routing-write */
+UPDATE %s SET snapshot = jsonb_set(snapshot::jsonb, '{routing}', %s)::text WHERE outbox = %s AND shard = %d AND snapshot::jsonb ->> 'poller' = %s%s`,
+		t.SQLName(), postgres.Literal(string(text)), postgres.Literal(t.Name()), settingsRow, postgres.Literal(string(process)), t.outbox.GuardSQL("AND")))
+	if err != nil {
+		return false, fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+	}
+
+	return tag.RowsAffected() > 0, nil
 }
 
 // ReadLastLeader returns the zero value if no leader has stored its name.
@@ -116,7 +144,10 @@ func (t Table) ReplaceLastLeader(ctx context.Context, conn *pgx.Conn, tableOID u
 		next.Process = ""
 	}
 
-	text, err := json.Marshal(next)
+	text, err := json.Marshal(struct {
+		LastLeader
+		routingOwner
+	}{next, routingOwner{next.Process}})
 	if err != nil {
 		return err
 	}

@@ -32,11 +32,13 @@ type Outbox struct {
 
 	Names StreamNames // resolved by Describe; the publication's row filter applies in every mode
 
-	MessagePrefix    string // REPLICATION_MESSAGE_PREFIX
-	KeepsDeadLetters bool   // RELAY_KEEP_DEAD_LETTERS
+	MessagePrefix     string // REPLICATION_MESSAGE_PREFIX
+	KeepsDeadLetters  bool   // RELAY_KEEP_DEAD_LETTERS
+	PublishesExisting bool   // RELAY_EXISTING_ROWS=publish
 
-	Service    string // {service} in topic names; empty if they do not contain it
-	ServiceSet bool   // Service is ROUTER_SERVICE, and not derived from DatabaseName
+	Service    string  // {service} in topic names; empty if they do not contain it
+	ServiceSet bool    // Service is ROUTER_SERVICE, and not derived from DatabaseName
+	Routing    Routing // without the cluster
 
 	Shard               shard.ID // restricts the rows, the state and the advisory lock
 	IgnoresPartitionKey bool     // the record format takes the key from the aggregate id only

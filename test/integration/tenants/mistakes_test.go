@@ -69,7 +69,7 @@ func TestStandbyOfAnotherServiceWarnsAndTakesOver(t *testing.T) {
 	if len(found) != 1 || found[0].Status != "warn" {
 		t.Fatalf("doctor reports %+v, want one warning", found)
 	}
-	fixture.Contains(t, found[0].Text, setting+"="+f.Service+",", f.Service+".billing")
+	fixture.Contains(t, fmt.Sprint(found[0]), setting+" is "+f.Service+".billing instead of "+f.Service, "give each service its own table")
 
 	standby.Await(t, found[0].Text)
 	if err := standby.Relay.Ready(); err != nil {

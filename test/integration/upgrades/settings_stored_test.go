@@ -91,7 +91,7 @@ func TestEveryOutcomeIsExercised(t *testing.T) {
 	untested := map[string]bool{}
 	for _, s := range settings.AllStored() {
 		for _, outcome := range s.Outcomes {
-			untested[s.Name+" is "+string(outcome)] = true
+			untested[s.Name+" is "+string(outcome)] = outcome != settings.Reported // TestDifferences requires a case for those
 		}
 	}
 

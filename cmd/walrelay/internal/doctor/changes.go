@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/state"
 	"walrelay/relay"
@@ -31,25 +32,35 @@ func (d *database) checkLastSettings(ctx context.Context) {
 	}
 }
 
-// checkService warns if a running leader of any shard publishes the table to the topics of another service.
+// checkService warns if a running leader of any shard has other settings. checkCluster adds the Kafka cluster.
 func (d *database) checkService(ctx context.Context) {
-	for _, id := range shard.All(d.cfg.Relay.Shards) {
-		t := state.For(&d.outbox).Shard(id)
-		last, err := t.ReadSettings(ctx, d.conn, d.server)
-		if err != nil { // checkSupportTables reports an unusable walrelay_state
-			return
-		}
+	holders, err := leader.ReadHolders(ctx, d.conn, d.server.TableOID)
+	if err != nil {
+		return
+	}
 
-		other, err := t.OtherService(ctx, d.conn, d.server, last.Naming)
-		if err != nil {
-			d.warn("service", err.Error())
-			return
+	var leaders []state.Settings
+	t := state.For(&d.outbox)
+	for _, id := range shard.All(d.cfg.Relay.Shards) {
+		last, err := t.Shard(id).ReadSettings(ctx, d.conn, d.server)
+		if err == nil && holders.Shards[id] { // checkSupportTables reports an unusable walrelay_state
+			leaders = append(leaders, last)
 		}
-		if other != "" {
-			warning, remedy := t.AdviseOtherService(other)
-			d.warn("service", warning, do("%s", remedy))
-			return
+	}
+
+	report := func(check, cluster string, matters func(state.Differences) bool) {
+		for _, last := range leaders {
+			if differences := t.Compare(last, d.server, cluster); matters(differences) {
+				warning, remedy := t.AdviseStandby(differences)
+				d.warn(check, warning, do("%s", remedy))
+				return
+			}
 		}
+	}
+
+	report("service", "", func(found state.Differences) bool { return len(found) > 0 })
+	d.checkCluster = func(id string) {
+		report("cluster", id, func(found state.Differences) bool { return found.Has(state.ClusterVariable) })
 	}
 }
 

@@ -136,6 +136,8 @@ type checker struct {
 	history state.History
 
 	checkpointNames []string // of the table or its shards, with exactly-once
+
+	checkCluster func(id string) // compares the id with the running leaders'; nil if those were not read
 }
 
 func (c *checker) ok(check, format string, args ...any) {

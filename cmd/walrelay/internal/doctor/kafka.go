@@ -32,6 +32,7 @@ const (
 type cluster struct {
 	*checker
 	client  *kgo.Client
+	id      string // empty if the cluster reports none
 	brokers []kmsg.MetadataResponseBroker
 	alive   int     // node id of a reachable broker
 	checked []topic // for the production checklist
@@ -48,6 +49,10 @@ func (c *checker) kafka(ctx context.Context, routes routes) {
 	}
 
 	if connected := onceValue(c, "brokers", func() *cluster { return c.connectKafka(ctx) }); connected != nil {
+		if c.checkCluster != nil {
+			c.checkCluster(connected.id)
+		}
+
 		own := *connected
 		own.checker = c
 		key := fmt.Sprintf("topics %q %t %q", routes.topics, routes.guess, c.cfg.Relay.DeadLetterTopic)
@@ -152,6 +157,7 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 		}
 	}
 
+	c.id = clusterid.Of(responses[first])
 	c.brokers = responses[first].Brokers
 	var nodes []*kgo.Broker
 	for _, b := range c.brokers {

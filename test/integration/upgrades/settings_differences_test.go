@@ -1,0 +1,115 @@
+package upgrades
+
+import (
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+
+	"walrelay/internal/app/localdev"
+	"walrelay/test/harness/logcheck"
+	"walrelay/test/integration/fixture"
+	"walrelay/test/staterow"
+)
+
+const (
+	otherSettings   = "this relay has other settings than the last leader"
+	clusterReplaced = "the kafka cluster was replaced"
+	storedCluster   = "SELECT coalesce(snapshot::json #>> '{routing,cluster}', '') FROM walrelay_state WHERE shard = " + staterow.Settings
+)
+
+// startCluster returns the address of a new Kafka cluster.
+func startCluster(t *testing.T, id string, opts ...kfake.Opt) string {
+	t.Helper()
+	cluster, err := kfake.NewCluster(append(opts, kfake.NumBrokers(1), kfake.ClusterID(id))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(cluster.Close)
+	return cluster.ListenAddrs()[0]
+}
+
+func TestLeaderWarnsOfOtherSettings(t *testing.T) {
+	t.Parallel()
+	in := install(t, "ROUTER_TOPIC=events KAFKA_BROKERS="+startCluster(t, "blue"))
+	first := in.start()
+	in.await("blue", storedCluster)
+	first.Stop(t)
+	logcheck.Absent(t, first.Log(), otherSettings)
+	logcheck.Absent(t, first.Log(), clusterReplaced)
+
+	// The successor's cluster starts late.
+	ports, err := localdev.FreePorts(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	in.set("ROUTER_TOPIC= KAFKA_BROKERS=" + net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[0])))
+	second := in.Binary(t)
+	in.await("", storedCluster)
+	startCluster(t, "green", kfake.Ports(ports...))
+	in.await("green", storedCluster)
+	second.Stop(t)
+
+	fixture.Contains(t, second.Log(), "ROUTER_TOPIC is {service}.{aggregate}.{event} instead of events", `"before":"blue","now":"green"`)
+	for _, warning := range []string{otherSettings, clusterReplaced} {
+		if n := strings.Count(second.Log(), warning); n != 1 {
+			t.Errorf("%q is logged %d times", warning, n)
+		}
+	}
+}
+
+// The release leaves the stored routing in place, although it publishes with other settings.
+func TestRoutingAfterARollbackIsUnknown(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling KAFKA_BROKERS="+startCluster(t, "blue"))
+	upgraded := in.start()
+	in.await("blue", storedCluster)
+	upgraded.Stop(t)
+
+	in.set("ROUTER_FORMAT=cloudevents KAFKA_BROKERS=" + startCluster(t, "green"))
+	released := fixture.Program(t, fixture.Release(t, "83c59149"), in.RelayEnviron(t), "run").Ready(t)
+	in.write()
+	in.Settled(t)
+	logcheck.Absent(t, fmt.Sprint(in.Doctor(t)), "has other settings")
+	released.Stop(t)
+
+	upgraded = in.start()
+	in.await("green", storedCluster)
+	logcheck.Absent(t, upgraded.Log(), otherSettings)
+	logcheck.Absent(t, upgraded.Log(), clusterReplaced)
+
+	in.set("ROUTER_FORMAT= KAFKA_BROKERS=" + startCluster(t, "staging"))
+	fixture.Contains(t, fmt.Sprint(in.Doctor(t)), "ROUTER_FORMAT is native instead of cloudevents", "KAFKA_BROKERS is staging instead of green")
+}
+
+func TestLostPendingCondition(t *testing.T) {
+	t.Parallel()
+	const reason = "OUTBOX_PENDING is unset"
+	in := install(t, "RELAY_MODE=polling")
+	in.DB.Exec(t, "ALTER TABLE outbox ADD status text DEFAULT 'NEW'")
+	withdraw := func() {
+		in.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, status) VALUES ('Order', '42', 'Created', '0', 'CANCELLED')")
+	}
+	publish := func(settings string) (log string) {
+		defer in.set(settings)()
+		in.write()
+		relay := in.start()
+		in.await("0", "SELECT count(*) FROM outbox WHERE status = 'NEW' AND published_at IS NULL")
+		relay.Stop(t)
+		return relay.Log()
+	}
+
+	withdraw()
+	publish("OUTBOX_PENDING=status=NEW,published_at")
+	in.set("RELAY_EXISTING_ROWS=skip") // which is often left over from the first start
+	in.applyFix(in.expectRefusal(reason), "UPDATE")
+	fixture.Contains(t, publish(""), "OUTBOX_PENDING is published_at instead of status=NEW,published_at")
+	in.expectEachOnce()
+
+	withdraw()
+	publish("OUTBOX_PENDING=status=NEW,published_at")
+	publish("RELAY_EXISTING_ROWS=publish")
+	in.await("0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+}
