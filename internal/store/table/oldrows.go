@@ -15,7 +15,7 @@ import (
 
 // UnsortedRowsCost describes the effect of the rows that HasUnsortedRows finds.
 const UnsortedRowsCost = "the old pending rows have no integer ids or distinct times by which an index could order them, so the relay sorts them all " +
-	"for each batch: millions of rows take hours, and new events wait meanwhile"
+	"for each batch: millions of rows can take hours, and new events wait meanwhile"
 
 // maxDistinctTimes is the number of times among RangeRows rows up to which the groups of equal times are expensive to sort.
 const maxDistinctTimes = 10
