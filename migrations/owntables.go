@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -86,12 +87,31 @@ func lockKey(schema string) string {
 	return "hashtextextended('walrelay migrations ' || " + schema + "::text, 0)"
 }
 
-// droppedNotes warns if Up creates one of the relay's own tables although the publication already
-// existed: the table may have been dropped. before is the status at the start of Up.
-func droppedNotes(m Step, before []Step) []string {
+// wasInstalled reports whether walrelay has been set up for the outbox before. before is the status at the start of Up.
+// An ORM can drop all of the relay's tables, and leave only the publication. But if that also sends updates, it has
+// probably been taken over from Debezium, and proves nothing.
+func wasInstalled(ctx context.Context, conn *pgx.Conn, o Options, info table.Info, before []Step) bool {
 	published := slices.ContainsFunc(before, func(s Step) bool { return s.Version == publicationVersion && (s.State != Pending || s.repairs) })
+	if !published {
+		return false
+	}
+
+	hadDeadLetters := slices.ContainsFunc(before, func(s Step) bool {
+		return s.Version == deadLetterVersion && (s.State != Pending || s.dropped || s.repairs)
+	})
+	if hadDeadLetters || state.HadRelay(ctx, conn, o.relay(conn), info) {
+		return true
+	}
+
+	var foreign bool
+	err := conn.QueryRow(ctx, "select pubupdate from pg_publication where pubname = $1", o.Publication).Scan(&foreign)
+	return err != nil || !foreign
+}
+
+// droppedNotes returns the warning for one of the relay's own tables that Up has created in an earlier installation.
+func droppedNotes(m Step) []string {
 	switch {
-	case m.repairs || !published:
+	case m.repairs:
 	case m.Version == stateVersion:
 		return []string{"if this table was dropped, start no relay with RELAY_EXISTING_ROWS=skip, which would apply again and discard the pending events"}
 	case m.Version == deadLetterVersion:
