@@ -82,6 +82,9 @@ func (o *Outbox) keyNames() string {
 // addIDRemedy explains how to add a row id column.
 func (o *Outbox) addIDRemedy(info Info) string {
 	id := o.Columns.ID
+	if id == decoder.None {
+		id = "row_id"
+	}
 	for info.HasColumn(id) {
 		id = "row_" + id
 	}

@@ -11,6 +11,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
+	"walrelay/decoder"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/setup"
@@ -72,6 +73,10 @@ func (r *Report) hasRecord() bool {
 func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	cfg, _, err := config.Load(vars, "KAFKA_BROKERS")
 	if r.addProblem(err) {
+		return
+	}
+
+	if cfg.Outbox.Columns.ID == decoder.None && len(r.Problems) > 0 { // the guess has already advised a row id
 		return
 	}
 

@@ -308,18 +308,33 @@ func (g *guesser) mapRowID() {
 	case bestRank > 0 && g.table.Kind == "p":
 		g.mapPartitionedRowID(best)
 	case g.table.Kind == "p":
-		g.problem("no column identifies a row uniquely", table.AddIDSQL(g.table.Name, g.table.Kind, "row_id"),
-			"rewrites the table and blocks readers and writers meanwhile. Writers need USAGE on the new sequence. Then set OUTBOX_COLUMN_ID=row_id")
+		g.adviseNewRowID("Writers need USAGE on the new sequence. ")
 	case bestRank > 0:
 		g.assign(ID, best.Name, "", "its name, but it has no unique index")
 		g.problemUnless("RELAY_AFTER_PUBLISH", "keep", fmt.Sprintf("%s is not unique, and rows are marked or deleted by it", best.Name),
 			table.IndexIDSQL(g.table.Name, g.table.Kind, postgres.Ident(best.Name)),
 			"scans the table twice without blocking writers. RELAY_AFTER_PUBLISH=keep needs no index")
 	default:
-		g.problem("no column identifies a row uniquely",
-			table.AddIDSQL(g.table.Name, g.table.Kind, "row_id"),
-			"rewrites the table and blocks readers and writers meanwhile. Then set OUTBOX_COLUMN_ID=row_id")
+		g.adviseNewRowID("")
 	}
+}
+
+// adviseNewRowID reports that no column can be the row id. caveat is empty, or a sentence about the new column.
+func (g *guesser) adviseNewRowID(caveat string) {
+	what := "no column identifies a row uniquely"
+	for _, c := range g.table.Columns {
+		if c.is(other, binary) && (g.table.primary(c.Name) || normalise(c.Name) == "id") {
+			what = fmt.Sprintf("%s is of type %s, but a row id must be an integer, a uuid or text, so the relay needs a new column", c.Name, c.Type)
+			g.findings[c.Name].Evidence = "its type cannot be a row id"
+		}
+	}
+
+	name := "row_id"
+	for g.findings[name] != nil {
+		name = "row_" + name
+	}
+	g.problem(what, table.AddIDSQL(g.table.Name, g.table.Kind, name),
+		"rewrites the table and blocks readers and writers meanwhile. "+caveat+"Then set OUTBOX_COLUMN_ID="+name)
 }
 
 // mapPartitionedRowID accepts an ordinary index, because a unique one must include the partition key.

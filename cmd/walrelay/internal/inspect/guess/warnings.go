@@ -73,6 +73,13 @@ func (g *guesser) warnAlternatives() {
 					g.warnUnless("OUTBOX_COLUMN_"+string(r.role), c.Name,
 						"%s %s. If it is, set OUTBOX_COLUMN_%s=%[1]s.", c.Name, f.Evidence, r.role)
 				}
+			case r.role == AggregateID && c.is(other, binary) && !g.hasKey():
+				f.Evidence = "its type cannot be an aggregate id"
+				fix := "change its type to bigint or text"
+				if c.fitsRecordKey() {
+					fix = "set OUTBOX_COLUMN_PARTITION_KEY=" + c.Name
+				}
+				g.warnUnless("OUTBOX_COLUMN_PARTITION_KEY", anyValue, "%s is of type %s, so it is not used. To make it the record key, %s.", c.Name, c.Type, fix)
 			case r.role == Headers:
 				f.Evidence = "not every value is a JSON object"
 				g.warn("%s is not published as headers: %s.", c.Name, f.Evidence)
