@@ -66,7 +66,7 @@ var ErrInvalidID = errors.New("--event-id")
 // confirmWait is how long a healthy slot may take to confirm the end of the WAL.
 const confirmWait = 20 * time.Second
 
-// Find reports where an event is. It contacts Kafka only if PostgreSQL does not show that the event is
+// Find reports where an event is. It needs Kafka only if PostgreSQL does not show that the event is
 // unpublished, so it also works while Kafka is unavailable.
 func Find(ctx context.Context, o EventOptions) (*Event, error) {
 	defer o.Line.Clear()
@@ -139,7 +139,7 @@ func (f *finder) run(ctx context.Context) error {
 	case row.published:
 		return f.search(ctx, where)
 	default:
-		f.event.State = Excluded
+		f.searchExcluded(ctx, where)
 	}
 
 	return nil
@@ -253,6 +253,29 @@ func (f *finder) search(ctx context.Context, where string) error {
 	}
 
 	return nil
+}
+
+// searchExcluded is search for a row that is neither pending nor published. It may have been pending when it was
+// inserted, which is all that a stream sees. The event is excluded unless its record is found.
+func (f *finder) searchExcluded(ctx context.Context, where string) {
+	before := f.event
+	err := f.search(ctx, where)
+	found := f.event
+	f.event = before
+
+	switch {
+	case err != nil:
+		f.event.State = Excluded
+		f.note("Kafka could not be searched for its record: %v", err)
+	case len(found.Locations) == 0:
+		f.event.State = Excluded
+		f.note("no record of it was found on Kafka")
+	default: // even a mismatch, since the row has changed, and a replay would skip it
+		f.event.State = OnKafka
+		f.event.Topic = found.Topic
+		f.event.Locations = found.Locations
+		f.note("its row is neither pending nor published now, but changing a row does not withdraw its event from a stream")
+	}
 }
 
 // searchKept is search for RELAY_AFTER_PUBLISH=keep, with which a row looks the same before and after

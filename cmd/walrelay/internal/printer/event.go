@@ -63,7 +63,7 @@ func eventState(e *audit.Event, program string, after checkpoint.AfterPublish) (
 		}
 		return "no such row in " + e.Table + ": it was never committed, or it has been deleted by retention, a discard or the application", ""
 	case audit.Excluded:
-		return "excluded: the row does not match the settings for pending rows, so the relay does not publish it", ""
+		return "excluded: the row does not match the settings for pending rows. Only a stream publishes it, and only if it matched them when inserted", ""
 	case audit.Pending:
 		return "pending: the relay has yet to publish it, or to record that it has", program + " status"
 	case audit.Blocked:
