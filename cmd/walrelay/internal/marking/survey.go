@@ -54,6 +54,10 @@ func NewPlan(ctx context.Context, conn *pgx.Conn, o Options) (Plan, error) {
 		}
 	}
 
+	if warning, fix := advice.FullIdentity(ctx, conn, s.info.TableOID); warning != "" {
+		s.note("%s. This command does not change the identity. To save that WAL %s", warning, fix)
+	}
+
 	deletes, err := advice.Deletes(ctx, conn, s.outbox, s.info, false)
 	// A relay with keep observes no deletes, and its successor must not poll if in doubt.
 	deletesRows := deletes.By == advice.Application || deletes.By == advice.ApplicationOrRelay && s.outbox.AfterPublish == checkpoint.Keep
