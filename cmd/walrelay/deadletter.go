@@ -231,7 +231,7 @@ type deadLetterFlags struct {
 
 func (f *deadLetterFlags) add(cmd *cobra.Command, limit int, limitUsage string) {
 	flags := cmd.Flags()
-	flags.StringArrayVar(&f.filter.EventIDs, "event-id", nil, "rows with this event `id`")
+	flags.StringArrayVar(&f.filter.EventIDs, "event-id", nil, "rows with this event `id`; repeatable")
 	flags.StringArrayVar(&f.filter.Keys, "key", nil, "rows with this record `key`")
 	flags.StringArrayVar(&f.filter.AggregateTypes, "aggregate-type", nil, "rows with this aggregate `type`, as stored in the table")
 	flags.StringArrayVar(&f.filter.EventTypes, "event-type", nil, "rows with this event `type`, as stored in the table")

@@ -70,6 +70,7 @@ func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error 
 		} else {
 			fmt.Fprintf(out, "paused %s until you run: %s resume\n%s\n", printer.Count(all.Succeeded(), "table"), program(ctx), pauseCost(cfg))
 		}
+		fmt.Fprintln(out, withdrawalAdvice)
 
 		if len(already) > 0 {
 			fmt.Fprintf(out, "Already paused, and also resumed by that command: %s\n", fleet.Names(pipelineNames(already)))
