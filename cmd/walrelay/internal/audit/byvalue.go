@@ -28,15 +28,21 @@ import (
 // notAudited is the Row.Rank of a row that is read only because a record may belong to it.
 const notAudited = -2
 
-// auditAll audits every key, and repeats that by value if an earlier publisher may have sent the missing events.
+// auditAll audits every key. It repeats that if absent events may be in a skipped partition, and by value if an earlier
+// publisher may have sent the missing ones.
 func (a *audit) auditAll(ctx context.Context) error {
 	before := a.report
 	a.byValue = false
 	a.cutover = newCutover()
 
+	reread := len(a.fromStart)
 	err := a.auditShard(ctx, shard{count: 1})
 	if err != nil {
 		return err
+	}
+	if len(a.fromStart) > reread {
+		a.report = before
+		return a.auditAll(ctx)
 	}
 	if !slices.ContainsFunc(a.report.Topics, func(t Topic) bool { return t.mayHaveOtherPublisher() }) {
 		return nil

@@ -97,6 +97,16 @@ func (c *consumer) addRecords(part *partition, records []*kgo.Record) error {
 			continue
 		}
 
+		timestamp := r.Timestamp.UnixMilli()
+		if part.firstRead == nil {
+			part.firstRead = &firstRecord{r.Offset, timestamp}
+		}
+		if part.skipBefore > 0 && timestamp < part.skipBefore {
+			part.gaps = true // as if Kafka had found the offset
+			continue
+		}
+		part.skipBefore = 0
+
 		if err := c.pass.addRecord(part, r); err != nil {
 			return err
 		}

@@ -72,7 +72,7 @@ func (p *pass) readKafka(ctx context.Context) error {
 	}
 
 	// Retention may have deleted records in the meantime.
-	if err := c.readLogStarts(ctx); err != nil {
+	if _, _, err := c.readLogStarts(ctx); err != nil {
 		return explainDenial(err)
 	}
 
@@ -203,26 +203,37 @@ func (c *consumer) locate(ctx context.Context) error {
 			part := &partition{index: int32(len(c.pass.partitions)), topic: int32(i), number: n, next: first.Offset, end: end.Offset, gaps: first.Offset > 0}
 			t.partitions = append(t.partitions, part)
 			c.pass.partitions = append(c.pass.partitions, part)
-			c.total += part.end - part.next
 		}
 	}
 
-	return c.readLogStarts(ctx)
+	starts, oldest, err := c.readLogStarts(ctx)
+	if err != nil {
+		return err
+	}
+
+	for _, part := range c.pass.partitions {
+		name := c.names[part.topic]
+		if firsts[name][part.number].Timestamp < 0 {
+			c.pass.doubtSearch(part, starts[name][part.number].Offset, oldest[name][part.number], since)
+		}
+		c.total += part.end - part.next
+	}
+	return nil
 }
 
-// readLogStarts records where each partition currently begins.
-func (c *consumer) readLogStarts(ctx context.Context) error {
+// readLogStarts records where each partition currently begins. It returns the start offsets, and the first records.
+func (c *consumer) readLogStarts(ctx context.Context) (starts, oldest kadm.ListedOffsets, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	starts, err := c.admin.ListStartOffsets(ctx, c.names...)
+	starts, err = c.admin.ListStartOffsets(ctx, c.names...)
 	if err != nil {
-		return fmt.Errorf("list start offsets: %w", err)
+		return nil, nil, fmt.Errorf("list start offsets: %w", err)
 	}
 
-	oldest, err := c.admin.ListOffsetsAfterMilli(ctx, 0, c.names...)
+	oldest, err = c.admin.ListOffsetsAfterMilli(ctx, 0, c.names...)
 	if err != nil {
-		return fmt.Errorf("list the oldest records: %w", err)
+		return nil, nil, fmt.Errorf("list the oldest records: %w", err)
 	}
 
 	for _, part := range c.pass.partitions {
@@ -230,15 +241,12 @@ func (c *consumer) readLogStarts(ctx context.Context) error {
 		start := starts[name][part.number]
 		first := oldest[name][part.number]
 		if err := errors.Join(start.Err, first.Err); err != nil {
-			return fmt.Errorf("topic %s, partition %d: %w", name, part.number, err)
+			return nil, nil, fmt.Errorf("topic %s, partition %d: %w", name, part.number, err)
 		}
 
 		part.trimmed = start.Offset > 0
-		part.oldest = first.Timestamp
-		if first.Timestamp < 0 {
-			part.oldest = never
-		}
+		part.oldest = part.oldestTime(start.Offset, first)
 	}
 
-	return nil
+	return starts, oldest, nil
 }

@@ -164,7 +164,9 @@ func (p *pass) countAbsent(ctx context.Context, e *keyEntry, history *keyHistory
 		history.lastRank = max(history.lastRank, e.rank)
 	}
 
-	if cause := log.explainAbsence(&row, *history, p.audit.o.Until.UnixMilli(), now); cause != noCause {
+	cause := log.explainAbsence(&row, *history, p.audit.o.Until.UnixMilli(), now)
+	p.noteAbsence(e.topic, &row, cause)
+	if cause != noCause {
 		topic.Unknown++
 		topic.unknownBy[cause]++
 		return p.audit.absent.add(&l, topic.Topic, cause)

@@ -13,7 +13,13 @@ type partition struct {
 	trimmed bool  // the log start offset is above zero
 	gaps    bool  // some offsets may have no record
 	blocked bool  // an open transaction hides the last records
+
+	skipped    bool         // it is not read, although Kafka's search may have failed; see search.go
+	skipBefore int64        // the timestamp at which the audited records begin, until one has been read
+	firstRead  *firstRecord // may be nil
 }
+
+type firstRecord struct{ offset, timestamp int64 }
 
 // topicLog is the state of one topic. It has no partitions if the topic does not exist.
 type topicLog struct {
