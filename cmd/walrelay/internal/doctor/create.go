@@ -72,6 +72,7 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 			}
 			c.checked = append(c.checked, t)
 			good = c.checkNewTopic(t) && good
+			c.checkElections(t, c.cleanElectionsForNewTopics())
 		case errors.Is(err, kerr.TopicAlreadyExists):
 		case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):
 			c.fail(check, fmt.Sprintf("%s does not exist, and the relay lacks the Create ACL", r.Topic), c.grant(r.Topic, c.requiredACLs()...))

@@ -142,11 +142,17 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 		return false
 	}
 
+	var responding []string
 	for i, err := range errs {
-		if err != nil && i < len(addresses) {
-			text, _ := c.explainConnect(err)
-			c.warn(check, fmt.Sprintf("%s is unreachable: %v", addresses[i], err), text...)
+		if err == nil {
+			responding = append(responding, addresses[i])
+			continue
 		}
+		text, _ := c.explainConnect(err)
+		c.warn(check, fmt.Sprintf("%s is unreachable: %v", addresses[i], err), text...)
+	}
+	if len(responding) < len(addresses) { // the client would send some of the later requests to the others
+		_ = c.client.UpdateSeedBrokers(responding...) // it has parsed them before
 	}
 
 	var ids clusterid.Comparison

@@ -151,7 +151,7 @@ func (c *cluster) configs(ctx context.Context, all []topic) {
 	ctx, done := context.WithTimeout(ctx, requestTimeout)
 	defer done()
 
-	names := []string{"min.insync.replicas", "max.message.bytes", "cleanup.policy"}
+	names := []string{"min.insync.replicas", "max.message.bytes", "cleanup.policy", uncleanElections}
 	for _, s := range c.cfg.Kafka.TopicConfig {
 		names = append(names, s.Name)
 	}
@@ -208,6 +208,7 @@ func (c *cluster) writable(t topic) bool {
 	}
 
 	durable := c.durable(t)
+	c.checkElections(t, c.alter(t.name, uncleanElections, "false"))
 	sizeOK := c.sizeOK(t)
 	return durable && sizeOK && good
 }
