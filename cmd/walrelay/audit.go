@@ -194,8 +194,11 @@ func printAudit(w io.Writer, r *audit.Report, program string) {
 	line(r.Repeated, "duplicated"+replayed)
 	line(r.OutOfOrder, "out of order within their key")
 
-	if r.Unpublished > 0 {
-		line(r.Unpublished, "not published: pending, dead-lettered or discarded (see walrelay status)")
+	if n := r.Unpublished - r.Excluded; n > 0 {
+		line(n, "not published: pending, dead-lettered or discarded (see walrelay status)")
+	}
+	if r.Excluded > 0 {
+		line(r.Excluded, excludedText(r.PendingIf))
 	}
 	if r.UnauditedPrefix != "" {
 		fmt.Fprintln(w, "\nThese numbers cover rows only: events written as logical messages cannot be audited.")
@@ -222,6 +225,10 @@ func printAudit(w io.Writer, r *audit.Report, program string) {
 			"\nCheck that ROUTER_* and KAFKA_PARTITIONER match the producer of the mismatched records,\nand that the rows were not updated after they were published.")
 	}
 	printLimits(w, r.Limits)
+}
+
+func excludedText(pendingIf string) string {
+	return "excluded: neither known to be published, nor pending, which requires " + printer.Escape(pendingIf)
 }
 
 func printRepublishing(w io.Writer, r *audit.Report, program string) {

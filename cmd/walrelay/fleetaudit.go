@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"time"
 
@@ -75,12 +76,15 @@ type auditSummary struct {
 	tables int
 	total  audit.Report // its Limits are those of every table
 	rows   []string     // one for each table with a finding
+
+	excluded map[string]int64 // by the condition for pending rows; total.Unpublished omits them
 }
 
 func (s *auditSummary) add(name string, r *audit.Report) {
 	t := &s.total
 	if s.tables == 0 {
 		t.Limits = slices.Clone(r.Limits)
+		s.excluded = make(map[string]int64)
 	}
 
 	s.tables++
@@ -93,7 +97,10 @@ func (s *auditSummary) add(name string, r *audit.Report) {
 	t.Unverified += r.Unverified
 	t.Repeated += r.Repeated
 	t.OutOfOrder += r.OutOfOrder
-	t.Unpublished += r.Unpublished
+	t.Unpublished += r.Unpublished - r.Excluded
+	if r.Excluded > 0 {
+		s.excluded[r.PendingIf] += r.Excluded
+	}
 
 	if r.Failed() || r.Unverified+r.Repeated+r.OutOfOrder > 0 {
 		s.rows = append(s.rows, auditRow(printer.Escape(name), r))
@@ -117,6 +124,9 @@ func (s *auditSummary) print(w io.Writer, o audit.Options, program string) error
 	}
 	if n := s.total.Unpublished; n > 0 {
 		fmt.Fprintf(w, "\n%s not published: pending, dead-lettered or discarded (see walrelay status)\n", printer.Count(int(n), "row"))
+	}
+	for _, pendingIf := range slices.Sorted(maps.Keys(s.excluded)) {
+		fmt.Fprintf(w, "\n%s %s\n", printer.Count(int(s.excluded[pendingIf]), "row"), excludedText(pendingIf))
 	}
 
 	if len(s.rows) > 0 {

@@ -116,7 +116,12 @@ func (a *audit) selectRows(ctx context.Context, rd *reader.Reader) (sel reader.S
 	default:
 		sel.Published, err = rd.PublishedRows(ctx)
 	}
+	if err != nil {
+		return sel, err
+	}
 
+	a.report.PendingIf = rd.Outbox.PendingSQL(rd.Server)
+	sel.Excluded, err = a.excludedRows(ctx, rd)
 	return sel, err
 }
 
@@ -220,6 +225,9 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 		return s.pass.audit.absent.add(&l, "", noCause)
 	default:
 		s.pass.audit.report.Unpublished++
+		if row.Excluded {
+			s.pass.audit.report.Excluded++
+		}
 		if list := &s.pass.audit.report.Examples.Unpublished; s.pass.audit.o.AggregateID != "" && s.pass.audit.wantsExample(*list) {
 			l := s.label(row, &router.Record{Key: s.pass.audit.router.Key(row.Event)})
 			*list = append(*list, l.example(Example{Topic: s.pass.audit.router.Known(row.Event), At: l.time()}))

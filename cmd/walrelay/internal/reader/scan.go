@@ -36,6 +36,7 @@ type Row struct {
 	At          int64 // the column Reader.Time, in Unix microseconds, or NoTime
 	PublishedAt int64 // published_at, in Unix microseconds, or NoTime
 	Published   bool
+	Excluded    bool
 	Rank        int64 // the value of Selection.Rank, or 0
 }
 
@@ -47,6 +48,7 @@ type Selection struct {
 	Indexed   string // a selective condition that an index supports
 	Where     string // any other condition
 	Published string // sets Row.Published
+	Excluded  string // sets Row.Excluded; may be empty
 	Rank      string // a bigint that sets Row.Rank; may be empty
 
 	// AsPublished reads complete events as the relay published them, which for a retried dead
@@ -66,6 +68,7 @@ const (
 	columnAt
 	columnPublishedAt
 	columnPublished
+	columnExcluded
 	columnRank
 	leadingColumns
 )
@@ -138,7 +141,8 @@ func And(conditions ...string) string {
 }
 
 func (s *scan) prepare(ctx context.Context, sel Selection) (err error) {
-	list := []string{columnID: "null", columnAt: "null", columnPublishedAt: "null", columnPublished: sel.Published, columnRank: cmp.Or(sel.Rank, "null")}
+	list := []string{columnID: "null", columnAt: "null", columnPublishedAt: "null", columnPublished: sel.Published,
+		columnExcluded: cmp.Or(sel.Excluded, "null"), columnRank: cmp.Or(sel.Rank, "null")}
 	// An integer row id needs no extra column, because it is decoded into Event.RowID.
 	if !s.reader.Server.Model.HasIntegerID() {
 		list[columnID] = "t." + s.reader.ID + "::text"
@@ -243,7 +247,7 @@ func (s *scan) decode(values [][]byte) {
 	s.row = Row{
 		Event: event, Undecodable: err != nil, ID: id,
 		At: unixMicros(values[columnAt]), PublishedAt: unixMicros(values[columnPublishedAt]),
-		Published: string(values[columnPublished]) == "t",
+		Published: string(values[columnPublished]) == "t", Excluded: string(values[columnExcluded]) == "t",
 	}
 	if rank := values[columnRank]; rank != nil {
 		s.row.Rank = int64(binary.BigEndian.Uint64(rank))
