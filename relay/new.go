@@ -87,6 +87,7 @@ func New(o Options) (*Relay, error) {
 
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling, DropsSlot: o.Relay.Mode == Auto}
 	target.Pool = r.host.queries
+	target.OnIgnored = r.source.poll.Shared.CountIgnored
 	if t := o.Member.Pooled; t != nil {
 		target.Pooled = t.Pool().Len
 	}

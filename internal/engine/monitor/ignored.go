@@ -66,7 +66,7 @@ func (smp *sampler) searchIgnored(ctx context.Context, s *sample, snap Snapshot)
 		return err
 	}
 
-	if rows := newest.AddedSince(c.newest); rows > 0 && smp.onIgnored != nil && markedNothing(c.progress, smp.snapshot().Progress) {
+	if rows := newest.AddedSince(c.newest); rows > 0 && markedNothing(c.progress, smp.snapshot().Progress) {
 		smp.onIgnored(rows, &info.Model)
 	}
 
