@@ -80,9 +80,10 @@ type Options struct {
 	Warnings []string
 	Found    func(Finding) // is called for each finding, in order
 
-	alone    bool      // the process runs no other relay, so checkCapacity does not follow
-	pipeline string    // empty for a single relay
-	running  []Running // the result of Observe
+	alone     bool              // the process runs no other relay, so checkCapacity does not follow
+	pipeline  string            // empty for a single relay
+	running   []Running         // the result of Observe
+	pipelines []config.Pipeline // all that the settings define; nil for a single relay
 }
 
 // Run runs all checks and reports whether none failed.
@@ -93,7 +94,7 @@ func Run(ctx context.Context, o Options) bool {
 }
 
 func (s *shared) run(ctx context.Context, o Options) bool {
-	c := &checker{cfg: o.Config, found: o.Found, part: Settings, shared: s, alone: o.alone}
+	c := &checker{cfg: o.Config, found: o.Found, part: Settings, shared: s, alone: o.alone, pipelines: o.pipelines}
 	blocked := c.settings(ctx, o)
 	if len(o.Problems) == 0 {
 		c.settingsChecklist()
@@ -127,6 +128,8 @@ type checker struct {
 	failed bool
 	alone  bool // see Options
 	shared *shared
+
+	pipelines []config.Pipeline // see Options
 
 	tableUsable bool // the outbox has the required columns, and the role its privileges
 	newShards   bool // no shard has had a leader; history does not tell, because walrelay reshard also sets it

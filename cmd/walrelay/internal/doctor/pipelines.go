@@ -53,7 +53,8 @@ func RunAll(ctx context.Context, environ []string, selection string, running []R
 		if configured.Discovers() {
 			checkTables(ctx, configured.Name, own, running, report)
 		} else if len(own) > 0 {
-			Run(ctx, Options{Config: configured.Config, Found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, running: running})
+			Run(ctx, Options{Config: configured.Config, Found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, running: running,
+				pipelines: all})
 		}
 	}
 

@@ -139,6 +139,8 @@ func (d *database) runChecks(ctx context.Context) routes {
 
 	if streams {
 		d.once(ctx, "other slots", d.checkOtherSlots)
+	} else {
+		d.checkPolledRowFilter(ctx)
 	}
 
 	d.checkOtherServers(ctx)

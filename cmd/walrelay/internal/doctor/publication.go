@@ -113,8 +113,7 @@ func (d *database) checkPublication(ctx context.Context) {
 	}
 
 	if status.RowFilter != "" {
-		d.warn(check, fmt.Sprintf("%q has a row filter, and excluded rows are never published: %s", d.cfg.Replication.Publication, status.RowFilter),
-			append([]Step{do("to remove the filter:")}, fixSteps(alter.ShowTables(d.slots.WholeTableSQL("")...))...)...)
+		d.warnOfRowFilter(status)
 		problems++
 	}
 
@@ -128,6 +127,12 @@ func (d *database) checkPublication(ctx context.Context) {
 	if problems == 0 {
 		d.ok(check, "%q publishes every insert into %s", d.cfg.Replication.Publication, d.outbox.Table)
 	}
+}
+
+func (d *database) warnOfRowFilter(status slot.Status) {
+	remove := d.slots.Alteration(status, d.server.Version).ShowTables(d.slots.WholeTableSQL("")...)
+	d.warn("publication", fmt.Sprintf("%q has a row filter, and excluded rows are never published: %s", d.cfg.Replication.Publication, status.RowFilter),
+		append([]Step{do("to remove the filter:")}, fixSteps(remove)...)...)
 }
 
 func (d *database) alteration() slot.Alteration {
