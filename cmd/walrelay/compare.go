@@ -57,7 +57,7 @@ With --demo, the command starts its own temporary servers.`,
 			if err := f.check(names); err != nil {
 				return &usageError{err}
 			}
-			ctx, stop := stopOnSignals(cmd.Context(), slog.New(slog.DiscardHandler), func() { os.Exit(exitFailure) })
+			ctx, stop := stopOnSignals(cmd.Context(), slog.New(slog.DiscardHandler), func() { os.Exit(exitFailure) }, hangup()...)
 			defer stop()
 			return f.run(ctx, cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},

@@ -3,6 +3,7 @@ package main
 import (
 	"log/slog"
 	"os"
+	"os/signal"
 	"syscall"
 	"testing"
 	"time"
@@ -39,5 +40,33 @@ func TestSecondSignalEndsTheWait(t *testing.T) {
 	case <-aborted:
 	case <-time.After(waitTimeout):
 		t.Fatal("the second signal did not end the wait")
+	}
+}
+
+func TestHangupStopsButNeverAborts(t *testing.T) {
+	defer signal.Reset(syscall.SIGHUP, syscall.SIGPIPE)
+	aborted := make(chan struct{})
+	ctx, stop := stopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) }, syscall.SIGHUP)
+	defer stop()
+
+	for range 3 {
+		if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
+			t.Fatal(err)
+		}
+		<-ctx.Done()
+
+		select {
+		case <-aborted:
+			t.Fatal("a repeated hangup aborted the shutdown")
+		case <-time.After(duplicateSignalWindow):
+		}
+	}
+
+	if len(hangup()) != 1 {
+		t.Error("a command would not handle SIGHUP")
+	}
+	signal.Ignore(syscall.SIGHUP)
+	if len(hangup()) != 0 {
+		t.Error("a command would handle SIGHUP under nohup")
 	}
 }
