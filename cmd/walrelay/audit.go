@@ -1,12 +1,14 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"runtime/debug"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -104,6 +106,7 @@ not affect the exit code.`,
 	flags.BoolVar(&ignoreValues, "ignore-values", false, "do not compare values, for payloads that are updated or erased after publishing")
 	flags.BoolVar(&output.json, "json", false, "print one JSON object")
 	flags.SortFlags = false
+	refuseRepeats(cmd, "event-id", "aggregate-id")
 	return cmd
 }
 
@@ -123,6 +126,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 	ctx, stop := stopOnSignals(cmd.Context(), o.Log, func() {})
 	defer stop()
 
+	warning := warnOfAuditSettings(ctx, o.Line, o, config.Pipeline{Config: cfg})
 	if eventID != "" {
 		return auditEvent(ctx, cmd.OutOrStdout(), audit.EventOptions{Options: withSettings(o, cfg), EventID: eventID}, cfg, output.json)
 	}
@@ -135,6 +139,10 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 		return err
 	}
 
+	if warning != "" && report.Missing > 0 {
+		report.Cautions = slices.Insert(report.Cautions, 0, warning)
+	}
+
 	if output.json {
 		err = printIndentedJSON(cmd.OutOrStdout(), report)
 	} else {
@@ -142,6 +150,14 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 	}
 
 	return errors.Join(err, exitStatus(output.passes(report)))
+}
+
+func warnOfAuditSettings(ctx context.Context, stderr io.Writer, o audit.Options, tables ...config.Pipeline) string {
+	var unneeded []string
+	if o.IgnoreValues {
+		unneeded = []string{"ROUTER_SCHEMA_REGISTRY_URL"}
+	}
+	return warnOfOtherSettings(ctx, stderr, "Correct the settings and repeat the audit before any replay.", unneeded, tables...)
 }
 
 func printIndentedJSON[T any](w io.Writer, value T) error {

@@ -2,8 +2,11 @@ package main
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"time"
+
+	"github.com/spf13/cobra"
 )
 
 // timeFlag accepts a time with a zone, as in RFC 3339 or as psql prints it, a date, or a duration before now.
@@ -45,3 +48,27 @@ func (f *timeFlag) String() string {
 }
 
 func (f *timeFlag) Type() string { return "time" }
+
+// refuseRepeats makes it an error to give one of the flags two values, of which only the last would count.
+func refuseRepeats(cmd *cobra.Command, names ...string) {
+	for _, name := range names {
+		f := cmd.Flags().Lookup(name)
+		f.Value = &singleValue{Value: f.Value, kind: f.Value.Type()}
+	}
+}
+
+type singleValue struct {
+	flag.Value
+	kind  string
+	given *string
+}
+
+func (v *singleValue) Type() string { return v.kind }
+
+func (v *singleValue) Set(text string) error {
+	if v.given != nil && *v.given != text {
+		return fmt.Errorf("it takes one value, and already has %q: run the command once for each", *v.given)
+	}
+	v.given = &text
+	return v.Value.Set(text)
+}

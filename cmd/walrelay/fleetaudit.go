@@ -38,6 +38,8 @@ func auditFleet(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 			return err
 		}
 
+		warnOfAuditSettings(ctx, line, o, all.Tables...)
+
 		var summary auditSummary
 		passed := true
 		fleet.Run(ctx, all, all.Tables, func(p config.Pipeline) (*audit.Report, error) {

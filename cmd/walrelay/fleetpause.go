@@ -19,15 +19,10 @@ import (
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/state"
 	"walrelay/relay"
-	"walrelay/router"
 )
 
 // pauseFleet stores the request of every table before it waits for any relay.
 func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error {
-	if err := checkFleetTopics(topics); err != nil {
-		return err
-	}
-
 	ctx := cmd.Context()
 	out := cmd.OutOrStdout()
 	return f.withFleet(cmd, func(all *fleet.Fleet, line *replay.Line) error {
@@ -77,6 +72,7 @@ func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error 
 		}
 
 		_, err = fmt.Fprintf(out, "Tables that are created later are not paused.\n%s", note)
+		noteMissingTopics(ctx, out, cfg.Kafka, topics)
 		return err
 	})
 }
@@ -143,16 +139,6 @@ func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error
 		}
 		return nil
 	})
-}
-
-// checkFleetTopics rejects a name such as {schema}.order, which would be stored and pause nothing.
-func checkFleetTopics(topics []string) error {
-	for _, topic := range topics {
-		if err := router.CheckTopic(topic); err != nil {
-			return &usageError{fmt.Errorf("--topic: %w: write the full name of a topic", err)}
-		}
-	}
-	return nil
 }
 
 // isPaused reports whether any of the topics is paused, or the whole relay if topics is empty.

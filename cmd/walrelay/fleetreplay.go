@@ -24,6 +24,8 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 		open := func(p config.Pipeline) (*replay.Replay, error) {
 			return replay.New(f.options(p.Config, log.With("pipeline", p.Name), replay.NewLine(io.Discard, false)))
 		}
+		f.warnOfSettings(ctx, line, all.Tables...)
+
 		total := &replay.Survey{Topics: make(map[string]int64)}
 		tables := 0
 		fleet.Run(ctx, all, all.Tables, func(p config.Pipeline) (*replay.Survey, error) {
@@ -50,6 +52,7 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 			line.Clear()
 			fmt.Fprintf(out, "Pipeline %s\n", printer.Escape(p.Name))
 			printSurvey(out, s, time.Now())
+			f.warnOfMixedTopics(line, s)
 			fmt.Fprintln(out)
 		})
 

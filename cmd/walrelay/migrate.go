@@ -87,6 +87,7 @@ With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced
 				printSteps(cmd.OutOrStdout(), steps, o.Table)
 				if len(steps) > 0 && steps[0].Changed && !o.OneOfMany {
 					adviseService(cmd.OutOrStdout(), conn)
+					warnOfOtherTables(ctx, cmd.ErrOrStderr(), conn, o)
 				}
 				if err == nil {
 					err = errors.Join(createShardPublications(cmd, conn), adviseUniqueIDs(ctx, cmd.OutOrStdout(), conn))

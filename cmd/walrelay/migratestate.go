@@ -3,15 +3,21 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+	"walrelay/migrations"
+	"walrelay/outbox"
 	"walrelay/relay"
 )
 
@@ -66,4 +72,19 @@ func checkDroppedState(ctx context.Context, conn *pgx.Conn) error {
 	return fmt.Errorf("walrelay_state seems to have been dropped: it is missing, although table %s has a publication and published rows. "+
 		"If it were recreated now, RELAY_EXISTING_ROWS=skip would apply again and discard the pending events.\n"+
 		"Set RELAY_EXISTING_ROWS=publish for all relays and for this command. If no relay has ever run on the table, set it only for this command", outbox.Table)
+}
+
+// warnOfOtherTables follows the creation of an outbox. If that has the default name, a deployment may have lost OUTBOX_TABLE.
+func warnOfOtherTables(ctx context.Context, w io.Writer, conn *pgx.Conn, o migrations.Options) {
+	if o.Chosen {
+		return
+	}
+
+	tables, _ := state.PublishedTables(ctx, conn) // a failure only omits the warning
+	tables = slices.DeleteFunc(tables, func(t outbox.Table) bool { return t == o.Table })
+	if len(tables) > 0 {
+		fmt.Fprintf(w, "\nwarning: OUTBOX_TABLE is unset, so table %s was created, but relays have published %s. If the variable was lost, "+
+			"set it again, or nobody publishes the earlier table, and its slot retains WAL.\n",
+			o.Table, printer.Escape(table.FormatNames(tables)))
+	}
 }

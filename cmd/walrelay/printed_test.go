@@ -20,11 +20,10 @@ import (
 // Operators paste what messages, the help and the manual show, so each command in them must parse.
 func TestPrintedCommandsParse(t *testing.T) {
 	commands := 0
-	root := newRoot()
 	check := func(where, text string) {
 		for _, line := range commandLines(text) {
 			commands++
-			if err := line.parse(root); err != nil {
+			if err := line.parse(newRoot()); err != nil {
 				t.Errorf("%s: walrelay %s: %v", where, strings.Join(line.words, " "), err)
 			}
 		}

@@ -59,7 +59,7 @@ The command warns about such topics. Use --topic to publish elsewhere.
 The relay can keep running. A replay skips pending and dead-lettered rows, and does not write to
 the database.
 
-After Ctrl-C, SIGTERM or an error, it waits for records in flight and prints the command to resume.
+After Ctrl-C, SIGTERM, SIGHUP or an error, it waits for records in flight and prints how to resume.
 Unpublishable events (too large, invalid topic) are skipped and listed, and the exit code is 1. An
 unavailable topic stops the replay after KAFKA_UNKNOWN_TOPIC_WAIT.
 
@@ -94,10 +94,11 @@ RELAY_EXISTING_ROWS=skip).`,
 	flags.StringVar(&f.aggregateID, "aggregate-id", "", "events of the aggregate with this `id`")
 	flags.StringVar(&f.eventType, "event-type", "", "events of this `type`, as written in the table")
 	flags.BoolVar(&f.all, "all", false, "every published row, instead of a filter")
-	flags.StringVar(&f.topic, "topic", "", "publish to this `topic` instead of the routed one")
+	flags.StringVar(&f.topic, "topic", "", "publish all selected events to this `topic` instead of their own")
 	flags.IntVar(&f.rate, "rate", 0, "maximum `events` per second (default no limit)")
 	flags.BoolVar(&f.dryRun, "dry-run", false, "show the number of events per topic and their age, without publishing")
 	flags.SortFlags = false
+	refuseRepeats(cmd, "from-id", "to-id", "since", "until", "aggregate-type", "aggregate-id", "event-type", "topic")
 	return cmd
 }
 
@@ -184,10 +185,10 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 	}
 	defer r.Close()
 
-	ctx, stop := stopOnSignals(cmd.Context(), log, r.Abort)
+	ctx, stop := stopOnSignals(cmd.Context(), log, r.Abort, hangup()...)
 	defer stop()
 
-	err = f.replay(ctx, r, log, line, cmd.OutOrStdout())
+	err = f.replay(ctx, cmd, cfg, r, log, line)
 	if _, invalid := errors.AsType[*replay.FilterError](err); invalid {
 		return &usageError{fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
 	}
@@ -203,10 +204,13 @@ func (f *replayFlags) options(cfg config.Config, log *slog.Logger, line *replay.
 	}
 }
 
-func (f *replayFlags) replay(ctx context.Context, r *replay.Replay, log *slog.Logger, line *replay.Line, stdout io.Writer) error {
+func (f *replayFlags) replay(ctx context.Context, cmd *cobra.Command, cfg config.Config, r *replay.Replay, log *slog.Logger, line *replay.Line) error {
+	stdout := cmd.OutOrStdout()
+	doubtful := f.warnOfSettings(ctx, line, config.Pipeline{Config: cfg})
 	survey, err := r.Survey(ctx)
 	line.Clear()
 	if err == nil {
+		doubtful = f.warnOfMixedTopics(line, survey) || doubtful
 		warnIfCompacted(ctx, r, survey, line)
 	}
 
@@ -220,6 +224,10 @@ func (f *replayFlags) replay(ctx context.Context, r *replay.Replay, log *slog.Lo
 		return nil
 	case survey.Published == 0:
 		return fmt.Errorf("no published row matches%s", skippedNote(survey))
+	case doubtful:
+		if err := confirmReplay(ctx, cmd); err != nil {
+			return err
+		}
 	}
 
 	attrs := []any{"events", survey.Published, "left_to_the_relay", survey.Unpublished, "in_order_of", survey.Order}
@@ -348,5 +356,12 @@ func printSurvey(w io.Writer, s *replay.Survey, now time.Time) {
 	fmt.Fprintln(w)
 	if s.Unpublished > 0 {
 		fmt.Fprintf(w, "%10d  not published: pending, dead-lettered or discarded\n", s.Unpublished)
+	}
+
+	if len(s.UsualTopics) > 0 {
+		fmt.Fprintln(w, "\nWithout --topic, this command would publish them to:")
+	}
+	for _, topic := range slices.Sorted(maps.Keys(s.UsualTopics)) {
+		fmt.Fprintf(w, "%10d  %s\n", s.UsualTopics[topic], topic)
 	}
 }

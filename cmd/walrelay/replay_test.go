@@ -14,7 +14,7 @@ func parsed(t *testing.T, args ...string) (*replayFlags, error) {
 	f := &replayFlags{}
 	cmd := f.command()
 	if err := cmd.ParseFlags(args); err != nil {
-		t.Fatal(err)
+		return f, err
 	}
 	return f, f.check(cmd)
 }
@@ -50,17 +50,19 @@ func testReplayResumeCommand(t *testing.T) { // the fake clock starts at 2000-01
 
 func TestReplayRejectsInvalidFlags(t *testing.T) {
 	for args, want := range map[string]string{
-		"":                                "or --all",
-		"--topic x":                       "or --all",
-		"--all --since 1h":                "cannot be combined",
-		"--all --rate 0":                  "--rate",
-		"--all --topic no/topic":          `--topic: topic "no/topic" contains '/'`,
-		"--event-type=":                   "--event-type is empty",
-		"--event-id=":                     "--event-id is empty",
-		"--since yesterday":               "--since",
-		"--since 1h --event-type= --all":  "--event-type is empty",
-		"--until 2026-01-31T25:00:00Z":    "--until",
-		"--aggregate-type=Order --topic=": "--topic is empty",
+		"":                                  "or --all",
+		"--topic x":                         "or --all",
+		"--aggregate-id 1 --aggregate-id 2": `already has "1"`,
+		"--all --topic a --topic b":         `already has "a"`,
+		"--all --since 1h":                  "cannot be combined",
+		"--all --rate 0":                    "--rate",
+		"--all --topic no/topic":            `--topic: topic "no/topic" contains '/'`,
+		"--event-type=":                     "--event-type is empty",
+		"--event-id=":                       "--event-id is empty",
+		"--since yesterday":                 "--since",
+		"--since 1h --event-type= --all":    "--event-type is empty",
+		"--until 2026-01-31T25:00:00Z":      "--until",
+		"--aggregate-type=Order --topic=":   "--topic is empty",
 	} {
 		if _, err := parsed(t, strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", args, err, want)

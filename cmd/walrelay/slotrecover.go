@@ -77,6 +77,8 @@ func (r *slotRecovery) run() error {
 	o.Log = newLogger(cfg.Log, o.Line)
 	o.Program = table.Program(program(r.cmd.Context()))
 	limitAuditMemory(1)
+	warnOfOtherSettings(r.cmd.Context(), o.Line, "Unless that is intended, use the relay's environment, or published rows are taken for missing ones.",
+		nil, config.Pipeline{Config: cfg})
 
 	for _, id := range shard.All(cfg.Relay.Shards) {
 		o.Shard = id

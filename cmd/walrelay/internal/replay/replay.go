@@ -47,6 +47,10 @@ type Replay struct {
 	abort   context.CancelFunc
 	aborted context.Context
 
+	// With Options.Topic, usual routes as if that were unset. Its columns follow those of router in an event.
+	usual        *router.Router
+	usualColumns int // the index of the first
+
 	limiter limiter
 	after   int64 // all matching rows up to this position are acknowledged or skipped
 	to      int64 // the last position to replay
@@ -92,6 +96,13 @@ func New(o Options) (*Replay, error) {
 
 	r.outbox = *source
 	r.router = routes
+	if r.o.Topic != "" {
+		r.usual, err = router.New(r.o.Router, source.DatabaseName())
+		if err == nil { // the replay itself does not need the usual topics
+			r.usualColumns = len(source.ExtraColumns)
+			r.outbox.ExtraColumns = append(source.ExtraColumns, r.usual.Columns()...)
+		}
+	}
 
 	r.sink, err = sink.New(o.Kafka, prometheus.NewRegistry(), o.Log)
 	if err != nil {

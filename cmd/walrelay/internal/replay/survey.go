@@ -10,6 +10,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/internal/conn/postgres"
+	"walrelay/outbox"
 	"walrelay/router"
 )
 
@@ -18,6 +19,7 @@ type Survey struct {
 	Published   int64            // matching rows that are published
 	Unpublished int64            // matching rows that are pending, dead-lettered or discarded
 	Topics      map[string]int64 // published rows per topic
+	UsualTopics map[string]int64 // with Options.Topic, the published rows per topic that they have without it
 	Unroutable  int64            // published rows without a valid topic
 	Rows        Rows             // range of the published rows, if row ids are integers
 	Order       string           // the column that orders the events of a key
@@ -62,7 +64,8 @@ func (r *Replay) Survey(ctx context.Context) (*Survey, error) {
 		return nil, errMessages
 	}
 
-	s := &Survey{Topics: map[string]int64{}, Order: describeOrder(src.reader), span: span{math.MaxInt64, math.MinInt64}}
+	s := &Survey{Topics: map[string]int64{}, UsualTopics: map[string]int64{},
+		Order: describeOrder(src.reader), span: span{math.MaxInt64, math.MinInt64}}
 	c := counter{s: s, numbered: src.reader.Server.Model.OrderedByID(), dated: src.reader.Time == src.reader.Outbox.Columns.CreatedAt}
 	if err := src.reader.Scan(ctx, src.selection, func(row *reader.Row) error { return r.count(&c, row) }); err != nil {
 		return nil, err
@@ -114,6 +117,10 @@ func (r *Replay) count(c *counter, row *reader.Row) error {
 		}
 	}
 
+	if topic := r.usualTopic(*row.Event); topic != "" {
+		s.UsualTopics[topic]++
+	}
+
 	if err := r.route(row.Event, &c.rec); err != nil {
 		s.Unroutable++
 		return nil
@@ -121,4 +128,13 @@ func (r *Replay) count(c *counter, row *reader.Row) error {
 
 	s.Topics[c.rec.Topic]++
 	return nil
+}
+
+// usualTopic returns the topic that Options.Topic overrides, or "" if there is none.
+func (r *Replay) usualTopic(ev outbox.Event) string {
+	if r.usual == nil {
+		return ""
+	}
+	ev.Columns = ev.Columns[min(r.usualColumns, len(ev.Columns)):]
+	return r.usual.Known(&ev)
 }

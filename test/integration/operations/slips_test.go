@@ -1,0 +1,93 @@
+package operations
+
+import (
+	"strings"
+	"testing"
+
+	"walrelay/test/harness/logcheck"
+	"walrelay/test/integration/fixture"
+)
+
+const (
+	otherSettings = "has other settings than the last relay"
+	mixedTopics   = "--topic is the destination"
+)
+
+// publishTwoTopics has a relay publish an order and a customer, and stops it.
+func publishTwoTopics(t *testing.T, f *fixture.Fixture) {
+	t.Helper()
+	relay := f.Relay(t).Ready(t)
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'a', '1'), ('Customer', '2', 'b', '2')")
+	f.Settled(t)
+	relay.Stop(t)
+}
+
+func TestCommandsNameALostVariable(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("ROUTER_TOPIC", "{service}.{aggregate}"))
+	publishTwoTopics(t, f)
+	logcheck.Absent(t, f.Walrelay(t, 0, "audit"), otherSettings)
+
+	f.Setenv("ROUTER_TOPIC", "")
+	const difference = "ROUTER_TOPIC is {service}.{aggregate}.{event} instead of {service}.{aggregate}"
+	first, rest, _ := strings.Cut(f.Walrelay(t, 1, "audit"), "\n")
+	fixture.Contains(t, first, difference, "before any replay")
+	fixture.Contains(t, rest, "before you republish\n  this command "+otherSettings)
+	fixture.Contains(t, replay(t, f, 0, "--all"), difference, "2 events published again")
+	fixture.Contains(t, f.Walrelay(t, 1, "slot", "recover"), difference)
+
+	// These do not need the variable, but mention a wrong value.
+	logcheck.Absent(t, replay(t, f, 0, "--all", "--dry-run", "--topic", "copy"), otherSettings)
+	logcheck.Absent(t, f.Walrelay(t, 0, "reshard", "2", "--from-table"), otherSettings)
+	f.Setenv("ROUTER_TOPIC", "events")
+	fixture.Contains(t, f.Walrelay(t, 0, "reshard", "1", "--from-table"), "ROUTER_TOPIC is events instead of {service}.{aggregate}")
+}
+
+func TestReplayShowsTheUsualTopics(t *testing.T) {
+	t.Parallel()
+	for _, format := range []string{"native", "debezium"} {
+		f := fixture.New(t, fixture.Set("ROUTER_FORMAT", format), fixture.Set("ROUTER_TOPIC", "{service}.{kind}"), fixture.Set("ROUTER_HEADERS", "region"))
+		f.DB.Exec(t, `ALTER TABLE outbox ADD kind text, ADD region text DEFAULT 'eu';
+			INSERT INTO outbox (aggregate_type, aggregate_id, event_type, kind, published_at) VALUES ('A', '1', 'a', 'order', now()), ('A', '2', 'a', 'customer', now())`)
+
+		orders := f.Service + ".order"
+		fixture.Contains(t, replay(t, f, 0, "--all", "--dry-run", "--topic", orders), mixedTopics, "2  "+orders, "1  "+orders, "1  "+f.Service+".customer")
+		logcheck.Absent(t, replay(t, f, 0, "--aggregate-id", "1", "--topic", orders), mixedTopics)
+		logcheck.Absent(t, replay(t, f, 0, "--all", "--dry-run", "--topic", "copy"), mixedTopics)
+	}
+}
+
+func TestPauseChecksTheTopicsName(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("ROUTER_TOPIC", "{service}.{aggregate}"))
+	publishTwoTopics(t, f)
+	for _, name := range []string{"a,b", "shop.*", ""} {
+		fixture.Contains(t, f.Walrelay(t, 2, "pause", "--topic", name), "write the full name of a topic")
+	}
+
+	out := f.Walrelay(t, 0, "pause", "--topic", f.Service+".order", "--topic", f.Service+".odrer")
+	if n := strings.Count(out, "Kafka has no topic"); n != 1 || !strings.Contains(out, "no topic "+f.Service+".odrer") {
+		t.Errorf("want a note on the typo only:\n%s", out)
+	}
+
+	// An earlier release has accepted any name.
+	f.DB.Exec(t, `UPDATE walrelay_state SET paused_topics = jsonb_build_object('a,b', now()) WHERE shard = 0`)
+	fixture.Contains(t, f.Walrelay(t, 0, "resume", "--topic", "a,b"), "resumed: a,b")
+}
+
+func TestMigrateNamesTheTableThatWasPublished(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Schema("sales"), fixture.Set("OUTBOX_TABLE", "sales.outbox"), fixture.Set("RELAY_MODE", "polling"))
+	relay := f.Relay(t).Ready(t)
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "polling", "SELECT coalesce(max(phase), '') FROM sales.walrelay_state")
+	relay.Stop(t)
+
+	const warning = "but relays have published "
+	f.Setenv("REPLICATION_PUBLICATION", "invoices")
+	f.Setenv("OUTBOX_TABLE", "public.invoices")
+	logcheck.Absent(t, f.Walrelay(t, 0, "migrate", "up"), warning)
+	f.Setenv("REPLICATION_PUBLICATION", "lost")
+	f.Setenv("OUTBOX_TABLE", "")
+	fixture.Contains(t, f.Walrelay(t, 0, "migrate", "up"), warning+"sales.outbox. ")
+	logcheck.Absent(t, f.Walrelay(t, 0, "migrate", "up"), warning)
+}
