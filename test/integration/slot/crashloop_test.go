@@ -71,3 +71,16 @@ func TestRelayThatCannotPollWaitsAfterCrashes(t *testing.T) {
 	expect(t, f, "1")
 	awaitMode(t, r, "wal")
 }
+
+func TestRelayStreamsIfItCannotCheckForACrash(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	f.DB.Exec(t, "REVOKE SELECT ON pg_stat_archiver FROM PUBLIC")
+	r := streaming(t, f)
+	f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE database = current_database()")
+	r.Await(t, "cannot check whether PostgreSQL has crashed")
+
+	awaitMode(t, r, "wal")
+	f.DB.Exec(t, insert(1))
+	expect(t, f, "1")
+}
