@@ -88,6 +88,20 @@ groups:
           description: 'For the topic, run: walrelay status'
           runbook: docs/operate/runbook.md#outboxeventspaused
 
+      - alert: OutboxRowsIgnored
+        # A pooled table counts only every ten minutes, so a firing alert lasts for 15 minutes after the last increase.
+        expr: |
+          (sum by (namespace, job, pipeline, shard) (increase(walrelay_rows_ignored_total[5m])) > 0
+           or sum by (namespace, job, pipeline, shard) (increase(walrelay_rows_ignored_total[15m])) > 0
+              and sum by (namespace, job, pipeline, shard) (ALERTS{alertname="OutboxRowsIgnored",alertstate="firing"}))
+          unless sum by (namespace, job, pipeline, shard) (increase(outbox_published_total[5m])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'New rows of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} are not pending, and nothing is published'
+          description: 'For the condition that they do not meet, run on the leader: walrelay status'
+          runbook: docs/operate/runbook.md#outboxrowsignored
+
       - alert: OutboxRowLocked
         expr: max by (namespace, job, pipeline, shard) (walrelay_row_lock_seconds) > 60
         labels: {severity: warning}

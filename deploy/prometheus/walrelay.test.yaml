@@ -446,3 +446,19 @@ tests:
       - {series: 'walrelay_sink_topics_at_risk{job="shop",instance="a",reason="partitions_changed"}', values: '1x20'}
     promql_expr_test:
       - {eval_time: 20m, expr: ALERTS, exp_samples: []}
+
+  - name: ignored rows raise an alert only while nothing is published, which lasts between the samples of a pooled table
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_rows_ignored_total{job="pooled"}', values: '0x4 9x10 18x10 27x10 36x30'}
+      - {series: 'outbox_published_total{job="pooled"}', values: '7x70'}
+      - {series: 'walrelay_rows_ignored_total{job="fixed"}', values: '0+1x10 10x60'}
+      - {series: 'outbox_published_total{job="fixed"}', values: '0x11 10x60'}
+      - {series: 'walrelay_rows_ignored_total{job="mixed"}', values: '0+5x70'}
+      - {series: 'outbox_published_total{job="mixed"}', values: '0+5x70'}
+    promql_expr_test:
+      - eval_time: 70m
+        expr: sum by (job) (count_over_time(ALERTS{alertname="OutboxRowsIgnored",alertstate="firing"}[70m]))
+        exp_samples:
+          - {labels: '{job="pooled"}', value: 47} # every minute from the 6th to the 52nd
+          - {labels: '{job="fixed"}', value: 10}

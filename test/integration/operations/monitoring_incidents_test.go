@@ -52,7 +52,7 @@ func incidents() map[string]func(*incident) {
 		"slow-table": slowTable, "missing-topic": missingTopic, "paused-topic": pausedTopic, "no-partition-leader": noPartitionLeader,
 		"relays-die": relaysDie, "slot-dropped": slotDropped, "events-lost": eventsLost, "unsafe-kafka": unsafeKafka,
 		"no-table": noTable, "table-dropped": tableDropped, "retention-denied": retentionDenied, "no-partitions": noPartitions,
-		"polls-with-old-slot": pollsWithOldSlot, "locked-row": lockedRow,
+		"polls-with-old-slot": pollsWithOldSlot, "locked-row": lockedRow, "ignored-rows": ignoredRows,
 	}
 }
 
@@ -234,6 +234,23 @@ func pausedTopic(in *incident) {
 	in.shows("tile Dead letters", is(1))
 	in.advises("walrelay resume --topic " + topic)
 	in.run("resume --topic " + topic)
+	in.clears()
+}
+
+// ignoredRows is a migration that gives published_at a default.
+func ignoredRows(in *incident) {
+	marking.deploy(in, "RELAY_SWEEP_INTERVAL=5s")
+	in.DB.Exec(in.t, "ALTER TABLE outbox ALTER published_at SET DEFAULT now()")
+	in.await(func() (bool, string) {
+		in.DB.Exec(in.t, insertSQL)
+		firing, _, _ := in.prometheus.query(`ALERTS{job="ignored-rows",alertname="OutboxRowsIgnored",alertstate="firing"}`)
+		return len(firing) > 0, "OutboxRowsIgnored does not fire"
+	})
+	in.fires("OutboxRowsIgnored warning")
+	in.advises(`A row is pending if "published_at" IS NULL`)
+	fixture.Contains(in.t, publishingWarnings(in.t, in.Fixture, "HTTP_ADDR="+in.relay.Addr(in.t)), "warn: New rows are ignored")
+
+	in.DB.Exec(in.t, "UPDATE outbox SET published_at = NULL WHERE id > 1")
 	in.clears()
 }
 
