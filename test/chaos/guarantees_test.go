@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"walrelay/outbox"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )
@@ -28,6 +29,9 @@ const (
 
 // accurateStatus is the guarantee that the status page matches the table.
 const accurateStatus = "truthful"
+
+// ignoredRows is the warning of a relay that has counted an ignored row.
+const ignoredRows = "new rows are ignored, because they are not pending"
 
 // exactlyOnce is a value of -chaos.delivery.
 const exactlyOnce = "exactly-once"
@@ -146,6 +150,10 @@ func inIDOrder(older, newer *event, r record) bool {
 
 // checkGuarantees records every violation in the finished run.
 func (w *world) checkGuarantees() checkResult {
+	for _, relay := range w.spawned { // the writers insert only pending rows
+		logcheck.Absent(w.t, relay.Log(), ignoredRows)
+	}
+
 	l := w.ledger
 	sessions := w.sessions()
 	l.mu.Lock()

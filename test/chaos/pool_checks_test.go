@@ -73,7 +73,7 @@ func (w *fleet) checkFleet() {
 
 	for _, replica := range w.started {
 		for line := range strings.Lines(replica.Log()) {
-			if strings.Contains(line, "WAL gap") || strings.Contains(line, "panic") {
+			if strings.Contains(line, "WAL gap") || strings.Contains(line, "panic") || strings.Contains(line, ignoredRows) {
 				w.t.Errorf("a relay logged %s", line)
 			}
 		}

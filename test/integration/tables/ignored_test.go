@@ -1,0 +1,190 @@
+package tables
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/store/table"
+	"walrelay/test/harness/logcheck"
+	"walrelay/test/integration/fixture"
+)
+
+const (
+	ignoredTotal   = "walrelay_rows_ignored_total"
+	ignoredWarning = "new rows are ignored, because they are not pending"
+)
+
+// insertWith returns the statement that inserts n rows with these values of created_at and published_at.
+func insertWith(n int, times string) string {
+	return fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, created_at, published_at) "+
+		"SELECT 'Order', '1', 'Created', %s FROM generate_series(1, %d);", times, n)
+}
+
+var (
+	insertPending  = insertWith(1, "now(), NULL")
+	insertIgnored  = insertWith(1, "now(), now()")
+	insertRestored = insertWith(1, "now() - interval '25 hours', now() - interval '25 hours'")
+)
+
+// rescueSQL returns the statements of the runbook that publish the rows 101 to 200: without keep, and with it.
+func rescueSQL(t *testing.T) (update, insert string) {
+	page, err := os.ReadFile("../../../docs/operate/runbook.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(page), "## OutboxRowsIgnored")
+	blocks := strings.Split(section, "```")
+	return strings.TrimPrefix(blocks[1], "sql"), strings.TrimPrefix(blocks[3], "sql")
+}
+
+func TestStreamCountsIgnoredRows(t *testing.T) {
+	t.Parallel()
+	update, insert := rescueSQL(t)
+	for name, c := range map[string]struct {
+		option fixture.Option
+		rescue string
+	}{
+		"daily partitions": {fixture.Partitioned(), update},
+		"delete":           {fixture.Set("RELAY_AFTER_PUBLISH", "delete"), update},
+		"keep":             {fixture.Set("RELAY_AFTER_PUBLISH", "keep"), insert},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := fixture.New(t, c.option, fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_SWEEP_INTERVAL", "1s"))
+			expect := func(r *fixture.Relay, events int, ignored float64) {
+				t.Helper()
+				f.DB.Exec(t, insertPending) // once it has arrived, the relay has read all earlier rows
+				f.Events(t, events)
+				if got := r.Metric(t, ignoredTotal); got != ignored {
+					t.Errorf("%v rows are counted, want %v", got, ignored)
+				}
+			}
+
+			r := f.Relay(t).Ready(t)
+			r.Await(t, "msg=streaming")
+			f.DB.Exec(t, insertRestored)
+			f.DB.Exec(t, "BEGIN; "+insertIgnored+" ROLLBACK")
+			expect(r, 1, 0)
+			logcheck.Absent(t, r.Log(), ignoredWarning)
+
+			f.DB.Exec(t, "SELECT setval(pg_get_serial_sequence('outbox', 'id'), 198)")
+			f.DB.Exec(t, insertIgnored+insertIgnored)
+			expect(r, 2, 2)
+			fixture.Contains(t, r.Log(), `\"published_at\" IS NULL`, "runbook.md#outboxrowsignored")
+			if n := logcheck.Count(t, r.Log(), ignoredWarning); n != 1 {
+				t.Errorf("%d warnings, want 1", n)
+			}
+
+			r.Stop(t)
+			f.DB.Exec(t, insertIgnored)
+			r = f.Relay(t).Ready(t)
+			expect(r, 3, 1) // only the row that the first relay has not read
+
+			f.DB.Exec(t, c.rescue)
+			f.Events(t, 5)
+		})
+	}
+}
+
+// The relay needs two checks, which are 30 s apart. The first period has only marks and rows that must not count.
+func TestSearchForIgnoredRows(t *testing.T) {
+	t.Parallel()
+	const partitionedByMark = `CREATE TABLE outbox (id bigserial, event_id uuid NOT NULL DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text,
+		event_type text, payload jsonb, created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz) PARTITION BY LIST ((published_at IS NULL));
+		CREATE TABLE outbox_new PARTITION OF outbox FOR VALUES IN (true); CREATE TABLE outbox_sent PARTITION OF outbox DEFAULT; CREATE INDEX ON outbox (id)`
+
+	var group sync.WaitGroup
+	defer group.Wait()
+	for mode, create := range map[string]string{"polling": "", "wal": partitionedByMark} {
+		group.Go(func() { // not t.Parallel, because they only wait
+			t.Run(mode, func(t *testing.T) {
+				f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_MODE", mode))
+				f.DB.Exec(t, create)
+				f.Walrelay(t, 0, "migrate", "up")
+				f.DB.Exec(t, insertWith(1, "now(), '-infinity'"))
+
+				r := f.Relay(t).Ready(t)
+				r.Await(t, map[string]string{"polling": "msg=polling", "wal": "msg=streaming"}[mode])
+				ctx, stop := context.WithCancel(t.Context())
+				var monitor sync.WaitGroup
+				monitor.Go(func() { r.Monitor(ctx) })
+				defer monitor.Wait()
+				defer stop()
+
+				r.Await(t, "inserts rows with a zero time") // the first check
+				f.DB.Exec(t, insertWith(50, "now(), NULL"))
+				f.Events(t, 50)
+				f.Settled(t)
+
+				inserted := 0.0
+				for deadline := time.Now().Add(3 * time.Minute); r.Metric(t, ignoredTotal) == 0; time.Sleep(5 * time.Second) {
+					if time.Now().After(deadline) {
+						t.Fatal("no ignored row is counted")
+					}
+					f.DB.Exec(t, insertIgnored+insertWith(3, "now() - interval '25 hours', now()"))
+					inserted++
+				}
+
+				if got := r.Metric(t, ignoredTotal); got > inserted {
+					t.Errorf("%v rows are counted, but only %v were ignored", got, inserted)
+				}
+				r.Await(t, ignoredWarning)
+			})
+		})
+	}
+}
+
+// Unless ids show which rows are new, the search must find them without reading the table.
+func TestSearchOfTheNewestRowsReadsFewPages(t *testing.T) {
+	t.Parallel()
+	partitioned := []fixture.Option{fixture.Partitioned()}
+	for name, c := range map[string]struct {
+		options []fixture.Option
+		id      string
+		after   checkpoint.AfterPublish
+	}{
+		"uuid ids":                {nil, "event_id", checkpoint.Mark},
+		"uuid ids and partitions": {partitioned, "event_id", checkpoint.Mark},
+		"delete and partitions":   {partitioned, "id", checkpoint.Delete},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := fixture.New(t, c.options...)
+			f.Setenv("OUTBOX_COLUMN_ID", c.id)
+			o, err := table.NewOutbox(f.DB.URL(), f.Config(t).Outbox, c.after, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			info, err := o.Describe(t.Context(), f.DB.Connect(t))
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', n, repeat('x', 800) FROM generate_series(1, 5000) n; "+
+				"ANALYZE outbox")
+			f.DB.Exec(t, insertWith(1, "now(), '0001-01-01'")+insertIgnored+insertRestored+strings.Replace(insertIgnored, "'Order'", "'Other'", 1))
+			info.Definition.Filter = "aggregate_type = 'Order'"
+
+			var newest table.Newest
+			var pages int
+			fixture.Await(t, "the pages are counted", func() bool { // a backend resets these counts when it reports them
+				conn := f.DB.Connect(t)
+				newest, err = o.ReadNewest(t.Context(), conn, info)
+				fetched := "SELECT sum(pg_stat_get_xact_blocks_fetched(part)) FROM unnest(" + table.TreeSQL("$1::oid") + ") part"
+				err = errors.Join(err, conn.QueryRow(t.Context(), fetched, info.TableOID).Scan(&pages))
+				return err != nil || pages > 0
+			})
+			if err != nil || len(newest.NotPending) != 2 || !newest.ZeroTime || pages > 40 {
+				t.Errorf("found %+v, after reading %d of more than 500 pages: %v", newest, pages, err)
+			}
+		})
+	}
+}
