@@ -141,6 +141,7 @@ func (s *Selector) leaveOut(hanging []string) {
 	// An update also closes the connections to the other addresses, so it must not be made needlessly.
 	if list := s.listLocked(); s.mu.client != nil && !slices.Equal(list, before) {
 		_ = s.mu.client.UpdateSeedBrokers(list...)
+		s.mu.client.ForceMetadataRefresh() // ends the requests to a broker that the cluster has removed
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 )
 
 // These tests run on the fake clock of synctest, so a duration counts only the time spent waiting for timers.
@@ -175,6 +176,37 @@ func TestHangingAddressIsLeftOutUntilItResponds(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// The client still knows the broker, which the cluster has removed in the meantime.
+func TestFrozenMemberIsForgotten(t *testing.T) {
+	for member := range 2 { // one of them is next in the client's order
+		synctest.Test(t, func(t *testing.T) {
+			n := new(network)
+			cluster, err := kfake.NewCluster(kfake.NumBrokers(2), kfake.Ports(9092, 9093), kfake.ListenFn(n.Listen))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer cluster.Close()
+
+			addresses := cluster.ListenAddrs()
+			n.broker = addresses[1-member]
+			client, err := NewClient([]kgo.Opt{kgo.SeedBrokers(addresses...), kgo.Dialer(n.dial), kgo.DisableClientMetrics(), kgo.MaxVersions(kversion.V3_9_0())})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer client.Close()
+			if _, err := kmsg.NewPtrMetadataRequest().RequestWith(t.Context(), client.Broker(member)); err != nil {
+				t.Fatal(err)
+			}
+
+			n.conditions.Store(addresses[member], frozen)
+			if err := cluster.RemoveNode(int32(member)); err != nil {
+				t.Fatal(err)
+			}
+			lookUp(t, client, 2*time.Second)
+		})
 	}
 }
 

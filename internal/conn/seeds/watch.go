@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // patience is how long the client may wait for a bootstrap address before all are probed.
@@ -73,16 +74,22 @@ func (h hooks) OnBrokerConnect(broker kgo.BrokerMetadata, _ time.Duration, conn 
 	}
 }
 
-func (h hooks) OnBrokerWrite(broker kgo.BrokerMetadata, _ int16, _ int, _, _ time.Duration, err error) {
-	if err == nil && broker.NodeID < 0 {
+func (h hooks) OnBrokerWrite(broker kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
+	if err == nil && isWatched(broker, key) {
 		h.setTimer(broker.NodeID, time.AfterFunc(patience, h.suspect))
 	}
 }
 
-func (h hooks) OnBrokerRead(broker kgo.BrokerMetadata, _ int16, _ int, _, _ time.Duration, _ error) {
-	if broker.NodeID < 0 {
+func (h hooks) OnBrokerRead(broker kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+	if isWatched(broker, key) {
 		h.setTimer(broker.NodeID, nil)
 	}
+}
+
+// isWatched includes the lookups at the brokers that the client knows, which usually have the same addresses. Their other
+// requests can have a reason to take long.
+func isWatched(broker kgo.BrokerMetadata, key int16) bool {
+	return broker.NodeID < 0 || key == kmsg.Metadata.Int16() || key == kmsg.ApiVersions.Int16()
 }
 
 func (h hooks) setTimer(node int32, timer *time.Timer) {
