@@ -106,7 +106,7 @@ func (p *partitions) reportDaysAhead(l *layout, err error) {
 	}
 
 	remedy := "set OUTBOX_RETENTION, or create the partitions yourself: " + missing.SQL()
-	if l.largeDefault {
+	if p.keep > 0 && l.largeDefault {
 		remedy = largeDefaultRemedy(l)
 	} else if p.keep > 0 {
 		remedy = "while no writer is active: " + missing.SQL()

@@ -14,21 +14,13 @@ import (
 	"walrelay/internal/conn/searchpath"
 )
 
-const (
-	// scanValidity is how long a scan that found all rows of a partition expired stays valid. It
-	// avoids a new scan for each attempt if the drop keeps timing out on its lock.
-	scanValidity = 10 * time.Minute
-
-	// rescanInterval is the time between the scans of a partition with a row that is neither pending nor published.
-	rescanInterval = time.Hour
-)
+// rescanInterval is the time between the scans of a partition with a row that is neither pending nor published.
+const rescanInterval = time.Hour
 
 // expired caches facts about a partition whose day ended before the retention period.
 type expired struct {
-	due       time.Time // the partition is not checked again before this time
-	scannedAt time.Time // server time at which a scan found all rows expired
-	recheck   string    // of that scan
-	logged    bool      // the relay has logged that unpublished rows prevent the drop
+	due    time.Time // the partition is not checked again before this time
+	logged bool      // the relay has logged that unpublished rows prevent the drop
 }
 
 // drop drops expired partitions, oldest first. It keeps the last one, without which the table would no longer count as daily.
@@ -100,39 +92,36 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 		return false, err
 	}
 	if pending {
-		p.keepUnpublished(day)
+		p.logUnpublished(day)
 		return false, nil
 	}
 
-	if l.now.Sub(known.scannedAt) > scanValidity {
-		found, err := p.scan(ctx, conn, day)
-		switch {
-		case err != nil || found.interrupted:
+	// Each attempt needs a new scan, because the transaction that blocked the last one may have changed rows.
+	// That scan would be wasted while the lock is still unavailable.
+	if postgres.IsLockTimeout(p.dropping.last) {
+		if err := awaitLock(ctx, conn, p.lockedTablesSQL(l, day), "ACCESS EXCLUSIVE"); err != nil {
 			return false, err
-		case found.unpublished:
-			known.due = l.now.Add(rescanInterval)
-			p.keepUnpublished(day)
-			return false, nil
-		case found.recent != nil:
-			known.due = found.recent.Add(p.keep)
-			return false, nil
 		}
-
-		known.scannedAt = l.now
-		known.recheck = found.recheck
 	}
 
-	removed, err = p.dropLocked(ctx, conn, l, day, known.recheck)
-	if err == nil && !removed { // the partition has changed since the scan
-		known.scannedAt = time.Time{}
+	found, err := p.scan(ctx, conn, day)
+	switch {
+	case err != nil || found.interrupted:
+		return false, err
+	case found.unpublished:
+		known.due = l.now.Add(rescanInterval)
+		p.logUnpublished(day)
+		return false, nil
+	case found.recent != nil:
+		known.due = found.recent.Add(p.keep)
+		return false, nil
 	}
-	return removed, err
+
+	return p.dropLocked(ctx, conn, l, day, found.recheck)
 }
 
-// keepUnpublished discards the last scan of a partition that has unpublished rows, and logs them once.
-func (p *partitions) keepUnpublished(day partition) {
+func (p *partitions) logUnpublished(day partition) {
 	known := p.expired[day.oid]
-	known.scannedAt = time.Time{}
 	if !known.logged {
 		known.logged = true
 		p.log.Info("keeping an expired partition: it has unpublished rows", "partition", day.table)
@@ -151,13 +140,7 @@ func (p *partitions) keepUnpublished(day partition) {
 //
 // A row that is published between the two checks is dropped early, but it is on Kafka.
 func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, day partition, recheck string) (removed bool, err error) {
-	// Lock the parent first, as other statements do, to avoid deadlocks.
-	tables := "ONLY " + p.outbox.Table.SQL() + ", ONLY " + day.table.SQL()
-	if l.defaultPartition != nil {
-		tables += ", ONLY " + l.defaultPartition.SQL()
-	}
-
-	sql := strings.NewReplacer("{wait}", lockWait, "{limit}", lockTimeout, "{tables}", tables, "{day}", day.table.SQL(),
+	sql := strings.NewReplacer("{wait}", lockWait, "{limit}", lockTimeout, "{tables}", p.lockedTablesSQL(l, day), "{day}", day.table.SQL(),
 		"{literal}", postgres.Literal(day.table.SQL()), "{oid}", fmt.Sprint(day.oid), "{parent}", fmt.Sprint(l.oid)+p.outbox.GuardSQL("AND"),
 		"{pending}", p.rows.pending, "{recheck}", recheck, "{published}", p.rows.published).Replace(dropSQL)
 	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), sql); err != nil {
@@ -166,6 +149,15 @@ func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, 
 
 	err = postgres.Prepared(ctx, conn, "/* walrelay:dropped */ SELECT NOT EXISTS (SELECT FROM pg_class WHERE oid = $1)", day.oid).Scan(&removed)
 	return removed, err
+}
+
+// lockedTablesSQL lists the tables that a drop locks. The parent comes first, as in other statements, to avoid deadlocks.
+func (p *partitions) lockedTablesSQL(l *layout, day partition) string {
+	tables := "ONLY " + p.outbox.Table.SQL() + ", ONLY " + day.table.SQL()
+	if l.defaultPartition != nil {
+		tables += ", ONLY " + l.defaultPartition.SQL()
+	}
+	return tables
 }
 
 // dropSQL runs as one transaction. Under the lock, it verifies that the partition is still attached

@@ -138,7 +138,7 @@ func TestDropOfLargePartition(t *testing.T) {
 	if _, err := open.Exec(t.Context(), "UPDATE outbox SET status = 'DRAFT' WHERE id = 1"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.partitions.scan(t.Context(), d.conn, day); !postgres.IsLockTimeout(err) {
+	if _, err := d.partitions.scan(t.Context(), d.conn, day); !postgres.IsTimeout(err) {
 		t.Errorf("the scan did not wait for an open transaction: %v", err)
 	}
 	if err := open.Rollback(t.Context()); err != nil {
@@ -193,6 +193,41 @@ func TestKeptPartitionIsScannedOnce(t *testing.T) {
 	}
 }
 
+// While a transaction blocks the drop, the partition is not scanned again. Once it has ended, its changes are seen.
+func TestBlockedDropScansAgain(t *testing.T) {
+	d := newDaily(t)
+	d.db.Exec(t, d.insertSQL(largeRows, "SENT")+"; ANALYZE outbox; "+table.NewDay(d.outbox.Table, d.outbox.Columns, time.Now()).SQL())
+	l, day := d.prepare(t)
+
+	blocker, err := d.db.Connect(t).Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := blocker.Exec(t.Context(), "SELECT FROM outbox LIMIT 1"); err != nil {
+		t.Fatal(err)
+	}
+
+	batches := 0
+	d.partitions.isLeader = func() bool { batches++; return true } // called once for the partition, and once for each batch
+	for round, want := range []int{3, 1} {
+		batches = 0
+		if err := d.partitions.drop(t.Context(), d.conn, l); !postgres.IsTimeout(err) || batches != want {
+			t.Fatalf("round %d: %d checks of the leadership, want %d; error %v", round, batches, want, err)
+		}
+		d.partitions.dropping.last = &pgconn.PgError{Code: pgerrcode.LockNotAvailable} // a busy machine can report the other timeout
+	}
+
+	if _, err := blocker.Exec(t.Context(), "UPDATE outbox SET status = 'DRAFT' WHERE id = 1"); err != nil {
+		t.Fatal(err)
+	}
+	if err := blocker.Commit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if removed, err := d.partitions.dropIfExpired(t.Context(), d.conn, l, day); removed || err != nil {
+		t.Errorf("removed is %v, with error %v", removed, err)
+	}
+}
+
 // If no partition can be created, the last one stays, its rows expire, and the timeouts become a failure after an hour.
 func TestLastPartitionStays(t *testing.T) {
 	d := newDaily(t)
@@ -214,11 +249,14 @@ func TestLastPartitionStays(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	d.partitions.creating.since = time.Now().Add(-2 * timeoutTolerance)
-	d.partitions.creating.retryAt = time.Time{}
-	fatal, ok := errors.AsType[*postgres.FatalError](d.roundOn(t.Context(), d.conn))
+	for attempt := 0; attempt < 20 && !postgres.IsLockTimeout(err); attempt++ { // a busy machine can report the other timeout
+		d.partitions.creating = timeouts{since: time.Now().Add(-2 * timeoutTolerance), last: d.partitions.creating.last}
+		err = d.roundOn(t.Context(), d.conn)
+	}
+
+	fatal, ok := errors.AsType[*postgres.FatalError](err)
 	if !ok || !strings.Contains(fatal.Reason, "other transactions keep locks") {
-		t.Fatalf("the round returned %v", fatal)
+		t.Fatalf("the round returned %v", err)
 	}
 
 	for part, isSQL := range postgres.SplitSQL(fatal.Remedy) {

@@ -46,10 +46,15 @@ func (p *partitions) scan(ctx context.Context, conn *pgx.Conn, day partition) (s
 }
 
 // awaitWriters waits for the transactions that have written to a partition, because a scan would miss their
-// rows. Its lock ends at once, and does not affect the inserts into other partitions.
+// rows. Its lock does not affect the inserts into other partitions.
 func awaitWriters(ctx context.Context, conn *pgx.Conn, day partition) error {
-	_, err := postgres.QuerySimple(ctx, conn.PgConn(),
-		fmt.Sprintf("/* walrelay:await-writers */ SET LOCAL lock_timeout = '%s'; LOCK TABLE ONLY %s IN SHARE MODE", lockWait, day.table.SQL()))
+	return awaitLock(ctx, conn, "ONLY "+day.table.SQL(), "SHARE")
+}
+
+// awaitLock locks tables and releases them at once.
+func awaitLock(ctx context.Context, conn *pgx.Conn, tables, mode string) error {
+	_, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf(
+		"/* walrelay:await-lock */ SET LOCAL lock_timeout = '%s'; SET LOCAL statement_timeout = '%s'; LOCK TABLE %s IN %s MODE", lockWait, lockTimeout, tables, mode))
 	return err
 }
 
