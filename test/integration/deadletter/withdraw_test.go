@@ -45,10 +45,11 @@ func TestWithdrawingEventsAsTheManualDescribes(t *testing.T) {
 		mode    string
 		stopped bool
 		deleted string // the wrong rows that the operator has already deleted
+		want    string
 	}{
-		"a paused stream":  {mode: "wal", deleted: "id < 5"},
-		"a stopped stream": {mode: "wal", stopped: true, deleted: "true"}, // only the slot shows that events wait
-		"paused polling":   {mode: "polling", deleted: "id < 5"},
+		"a paused stream":  {mode: "wal", deleted: "id < 5", want: "6 rows discarded"},
+		"a stopped stream": {mode: "wal", stopped: true, deleted: "true", want: "6 rows discarded"}, // only the slot shows that events wait
+		"paused polling":   {mode: "polling", deleted: "id < 5", want: "3 rows discarded"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -73,6 +74,7 @@ func TestWithdrawingEventsAsTheManualDescribes(t *testing.T) {
 			if operator.Code(t) != 0 {
 				t.Fatal(operator.Log())
 			}
+			fixture.Contains(t, operator.Log(), c.want)
 
 			f.Events(t, 3)
 			r.Stop(t)

@@ -79,7 +79,8 @@ func TestWhichErrorsOfTheDryRunStopTheRelay(t *testing.T) {
 		{name: "a trigger expects only pending rows", sql: guardSQL("true", "CASE OLD.status WHEN 'NEW' THEN NULL; END CASE")},
 		{name: "a trigger violates the check of another table",
 			sql: "CREATE TABLE other (status text CHECK (status = 'NEW')); " + guardSQL("true", "INSERT INTO other VALUES (OLD.status)")},
-		{name: "an old row is referenced", deletes: true, sql: "CREATE TABLE other AS SELECT id FROM outbox; ALTER TABLE other ADD FOREIGN KEY (id) REFERENCES outbox"},
+		{name: "an old row is referenced", deletes: true,
+			sql: "CREATE TABLE other AS SELECT id FROM outbox; ALTER TABLE other ADD FOREIGN KEY (id) REFERENCES outbox"},
 
 		{name: "a pending row fails a check", sql: "INSERT INTO outbox DEFAULT VALUES; " + oldRowsLackTenant, want: "has_tenant"},
 		{name: "a pending row is between published ones", want: "frozen",
