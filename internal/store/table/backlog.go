@@ -101,7 +101,7 @@ func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, info Info, log
 	pending := o.PendingSQL(info)
 	read := fmt.Sprintf("/* walrelay:skip-read */ DECLARE skipped NO SCROLL CURSOR FOR SELECT l.%s::text FROM %s l WHERE %s", id, o.Table.SQL(), pending)
 	write := fmt.Sprintf("/* walrelay:skip */ UPDATE %s SET %s WHERE %s AND %s",
-		o.Table.SQL(), info.MarkSQL(), info.Model.IDInSQL(id, "$1::text[]::"+info.Model.IDArrayType()), pending)
+		o.Table.SQL(), info.MarkSQL(), info.Model.IDInSQL(id, "$1::text[]::"+info.Model.IDArrayType()), pending+o.GuardSQL("AND"))
 	var skipped int64
 	lastLog := time.Now()
 	err = pgx.BeginTxFunc(ctx, reader, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
