@@ -40,7 +40,7 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 			if t.name == c.deadLetterTopic {
 				policy = " --config cleanup.policy=delete"
 			}
-			c.fail(check, fmt.Sprintf("%s does not exist, and KAFKA_TOPIC_CREATE is false: its rows would be dead-lettered", t.name),
+			c.fail(check, fmt.Sprintf("%s does not exist, and KAFKA_TOPIC_CREATE is false: its %s", t.name, c.rejectionEffect()),
 				shell("kafka-topics.sh --bootstrap-server %s --create --topic %s%s", c.servers(), t.name, policy))
 		}
 		return false

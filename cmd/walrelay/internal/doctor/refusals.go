@@ -48,11 +48,15 @@ func (r *refusals) report(err error) {
 	}
 
 	r.reasons = append(r.reasons, reason)
-	effect := "rows would halt the relay: "
-	if r.database.cfg.Relay.UsesDeadLetters() {
-		effect = "rows would be dead-lettered: "
+	r.database.warn(r.check, r.database.rejectionEffect()+": "+reason, fix...)
+}
+
+// rejectionEffect says what the relay does with rows that it cannot publish.
+func (c *checker) rejectionEffect() string {
+	if c.cfg.Relay.UsesDeadLetters() {
+		return "rows would be dead-lettered"
 	}
-	r.database.warn(r.check, effect+reason, fix...)
+	return "rows would halt the relay"
 }
 
 // undecodableFix names the settings that map a column, or one of its JSON fields.

@@ -249,7 +249,7 @@ func (c *cluster) sizeOK(t topic) bool {
 		return true
 	}
 
-	c.warn(check, fmt.Sprintf("%s has max.message.bytes=%d, but KAFKA_MAX_MESSAGE_BYTES is %d: larger rows would be dead-lettered", t.name, limit, ours),
+	c.warn(check, fmt.Sprintf("%s has max.message.bytes=%d, but KAFKA_MAX_MESSAGE_BYTES is %d: larger %s", t.name, limit, ours, c.rejectionEffect()),
 		c.alter(t.name, name, strconv.Itoa(ours)))
 	return false
 }
