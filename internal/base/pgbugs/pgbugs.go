@@ -27,7 +27,7 @@ var (
 	november2024 = map[int]int{14: 15, 15: 10, 16: 6, 17: 2}
 	may2025      = map[int]int{14: 18, 15: 13, 16: 9, 17: 5}
 	august2025   = map[int]int{14: 19, 15: 14, 16: 10, 17: 6}
-	february2026 = map[int]int{15: 16, 16: 12, 17: 8, 18: 2}
+	february2026 = map[int]int{14: 21, 15: 16, 16: 12, 17: 8, 18: 2}
 	november2026 = map[int]int{14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
 )
 
