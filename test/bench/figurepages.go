@@ -39,7 +39,7 @@ func (f figures) render(root string) (map[string]string, error) {
 		lowRate, f.medianLatency(latencyPart, "walrelay", lowRate),
 		f.medianLatency(latencyPart, "debezium-tuned", lowRate), f.medianLatency(latencyPart, "worker", lowRate))
 	blocks["summary"] += fmt.Sprintf("\nExactly-once raises walrelay's median latency to %s ms, or to %s ms with three replicas.\nMeasured on %s.\n",
-		f.medianLatency(latencyPart, exactlyOnce, lowRate), f.medianLatency(replicatedPart, exactlyOnce, replicatedRate), f.Machine)
+		f.medianLatency(latencyPart, exactlyOnce, lowRate), f.medianLatency(replicatedPart, exactlyOnce, lowRate), f.Machine)
 
 	files := map[string]string{filepath.Join(root, chartFile): chart}
 	for _, page := range []string{"README.md", "docs/reference/benchmarks.md"} {
@@ -86,7 +86,7 @@ func (f figures) shown(part string, c figureColumn) *peerResult {
 	usual := f.of(part, c.peer)
 	other := f.of(part, c.alternative)
 
-	p50 := fmt.Sprintf("p50 at %d commits/s", replicatedRate)
+	p50 := fmt.Sprintf("p50 at %d commits/s", lowRate)
 	if len(other.values(p50)) > 0 && median(other.values(p50)) < median(usual.values(p50)) {
 		return other
 	}

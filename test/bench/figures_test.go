@@ -42,7 +42,7 @@ func TestPagesShowTheSavedFigures(t *testing.T) {
 func TestDebeziumGetsItsBetterLinger(t *testing.T) {
 	measured := func(peer string, p50 float64) peerResult {
 		r := peerResult{ID: peer}
-		r.record(fmt.Sprintf("p50 at %d commits/s", replicatedRate), p50, "ms")
+		r.record(fmt.Sprintf("p50 at %d commits/s", lowRate), p50, "ms")
 		return r
 	}
 	column := figureTables()["summary"].columns[1]

@@ -71,7 +71,7 @@ func figureTables() map[string]figureTable {
 			atRate("The machine's CPU", "%", "machine CPU", nil)(replicatedPart, rate),
 		}
 	}
-	replicatedMedian := atRate("Median latency with three replicas", "ms", "p50", lowest)(replicatedPart, replicatedRate)
+	replicatedMedian := atRate("Median latency with three replicas", "ms", "p50", lowest)(replicatedPart, lowRate)
 	replicatedP99 := atRate("p99 with three replicas", "ms", "p99", lowest)(replicatedPart, lowRate)
 	longestWait := figureRow{"Longest wait during a bulk job, ms", busyPart, "insert: longest wait", lowest}
 
