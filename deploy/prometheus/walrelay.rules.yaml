@@ -141,6 +141,15 @@ groups:
           description: 'Read the last log line of that replica. To check the others, run: walrelay status'
           runbook: docs/operate/runbook.md#outboxreplicalost
 
+      - alert: OutboxClustersDiffer
+        expr: max by (namespace, job, pipeline) (walrelay_cluster_differs) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The relays of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} have different Kafka clusters'
+          description: 'Events go to the cluster of whichever relay is the leader. For both cluster ids, run on the standby: walrelay status'
+          runbook: docs/operate/runbook.md#outboxclustersdiffer
+
       - alert: OutboxTableDropped
         expr: sum by (namespace, job, pipeline, shard, table) (increase(walrelay_tables_dropped_total[1h])) > 0
         labels: {severity: critical}

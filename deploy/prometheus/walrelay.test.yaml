@@ -364,6 +364,22 @@ tests:
               runbook: docs/operate/runbook.md#outboxpauseforgotten
       - {eval_time: 80m, alertname: OutboxPauseForgotten}
 
+  - name: OutboxClustersDiffer fires for the affected job only, and resolves
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_cluster_differs{job="shop"}', values: '1+0x10 0+0x10'}
+      - {series: 'walrelay_cluster_differs{job="brief"}', values: '0+0x4 1 1 1 0+0x12'}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: OutboxClustersDiffer
+        exp_alerts:
+          - exp_labels: {job: shop, severity: critical}
+            exp_annotations:
+              summary: The relays of shop have different Kafka clusters
+              description: 'Events go to the cluster of whichever relay is the leader. For both cluster ids, run on the standby: walrelay status'
+              runbook: docs/operate/runbook.md#outboxclustersdiffer
+      - {eval_time: 15m, alertname: OutboxClustersDiffer}
+
   - name: OutboxTopicAtRisk fires for the affected job only, and resolves
     interval: 1m
     input_series:

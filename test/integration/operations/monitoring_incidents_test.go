@@ -52,7 +52,7 @@ func incidents() map[string]func(*incident) {
 		"slow-table": slowTable, "missing-topic": missingTopic, "paused-topic": pausedTopic, "no-partition-leader": noPartitionLeader,
 		"relays-die": relaysDie, "slot-dropped": slotDropped, "events-lost": eventsLost, "unsafe-kafka": unsafeKafka,
 		"no-table": noTable, "table-dropped": tableDropped, "retention-denied": retentionDenied, "no-partitions": noPartitions,
-		"polls-with-old-slot": pollsWithOldSlot, "locked-row": lockedRow, "ignored-rows": ignoredRows,
+		"polls-with-old-slot": pollsWithOldSlot, "locked-row": lockedRow, "ignored-rows": ignoredRows, "stray-relay": strayRelay,
 	}
 }
 
@@ -287,6 +287,26 @@ func relaysDie(in *incident) {
 	in.start("a")
 	in.start("b")
 	in.clears()
+}
+
+// strayRelay has the right database, but the Kafka cluster of another environment.
+func strayRelay(in *incident) {
+	marking.deploy(in)
+	other, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.ClusterID("staging"))
+	if err != nil {
+		in.t.Fatal(err)
+	}
+	defer other.Close()
+
+	leader := in.relay
+	in.Setenv("KAFKA_BROKERS", other.ListenAddrs()[0])
+	stray := in.start("b")
+	in.fires("OutboxClustersDiffer critical")
+	in.advises("the cluster id of KAFKA_BROKERS is staging instead of walrelay-local")
+
+	leader.Stop(in.t)
+	in.expect(`walrelay_cluster_differs{job="$job",instance="b"}`, is(0))
+	stray.Stop(in.t)
 }
 
 // dropSlot pauses the relay meanwhile, because an active slot cannot be dropped.
