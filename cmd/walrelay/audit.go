@@ -126,7 +126,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 	ctx, stop := stopOnSignals(cmd.Context(), o.Log, func() {})
 	defer stop()
 
-	warning := warnOfAuditSettings(ctx, o.Line, o, config.Pipeline{Config: cfg})
+	warning := warnOfAuditSettings(ctx, o.Line, o, cfg)
 	if eventID != "" {
 		return auditEvent(ctx, cmd.OutOrStdout(), audit.EventOptions{Options: withSettings(o, cfg), EventID: eventID}, cfg, output.json)
 	}
@@ -152,12 +152,12 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 	return errors.Join(err, exitStatus(output.passes(report)))
 }
 
-func warnOfAuditSettings(ctx context.Context, stderr io.Writer, o audit.Options, tables ...config.Pipeline) string {
+func warnOfAuditSettings(ctx context.Context, stderr io.Writer, o audit.Options, cfg config.Config) string {
 	var unneeded []string
 	if o.IgnoreValues {
 		unneeded = []string{"ROUTER_SCHEMA_REGISTRY_URL"}
 	}
-	return warnOfOtherSettings(ctx, stderr, "Correct the settings and repeat the audit before any replay.", unneeded, tables...)
+	return warnOfOtherSettings(ctx, stderr, cfg, "Correct the settings and repeat the audit before any replay.", unneeded...)
 }
 
 func printIndentedJSON[T any](w io.Writer, value T) error {

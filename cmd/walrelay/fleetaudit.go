@@ -38,7 +38,7 @@ func auditFleet(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 			return err
 		}
 
-		warnOfAuditSettings(ctx, line, o, all.Tables...)
+		warnOfAuditSettings(ctx, line, o, all.Tables[0].Config) // the tables share their settings
 
 		var summary auditSummary
 		passed := true

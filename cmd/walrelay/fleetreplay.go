@@ -24,7 +24,7 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 		open := func(p config.Pipeline) (*replay.Replay, error) {
 			return replay.New(f.options(p.Config, log.With("pipeline", p.Name), replay.NewLine(io.Discard, false)))
 		}
-		f.warnOfSettings(ctx, line, all.Tables...)
+		f.warnOfSettings(ctx, line, all.Tables[0].Config) // the tables share their settings
 
 		total := &replay.Survey{Topics: make(map[string]int64)}
 		tables := 0

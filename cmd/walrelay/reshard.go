@@ -62,7 +62,7 @@ With the current count, it only drops unused slots and creates or corrects the p
 			defer done()
 
 			unneeded := append([]string{"ROUTER_SERVICE", "ROUTER_KEY_CONVERTER", "ROUTER_SCHEMA_REGISTRY_URL", "KAFKA_PARTITIONER"}, topicVariables...)
-			warnOfOtherSettings(ctx, cmd.ErrOrStderr(), "Give the new relays the settings of the old ones.", unneeded, config.Pipeline{Config: cfg})
+			warnOfOtherSettings(ctx, cmd.ErrOrStderr(), cfg, "Give the new relays the settings of the old ones.", unneeded...)
 
 			o := cfg.RelayOptions()
 			o.Log = newLogger(config.Log{}, cmd.ErrOrStderr())

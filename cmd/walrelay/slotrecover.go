@@ -77,8 +77,7 @@ func (r *slotRecovery) run() error {
 	o.Log = newLogger(cfg.Log, o.Line)
 	o.Program = table.Program(program(r.cmd.Context()))
 	limitAuditMemory(1)
-	warnOfOtherSettings(r.cmd.Context(), o.Line, "Unless that is intended, use the relay's environment, or published rows are taken for missing ones.",
-		nil, config.Pipeline{Config: cfg})
+	warnOfOtherSettings(r.cmd.Context(), o.Line, cfg, "Unless that is intended, use the relay's environment, or published rows are taken for missing ones.")
 
 	for _, id := range shard.All(cfg.Relay.Shards) {
 		o.Shard = id

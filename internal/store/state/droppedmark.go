@@ -8,7 +8,6 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/store/shard"
 	"walrelay/internal/store/table"
 )
 
@@ -18,14 +17,10 @@ func DroppedMark(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info tabl
 	if _, why, err := For(o).CheckAccess(ctx, conn); err != nil || why != "" { // a failed read would abort the caller's transaction
 		return ""
 	}
-	sharding, err := For(o).ReadSharding(ctx, conn, info)
-	if err != nil {
-		return ""
-	}
 
-	for _, id := range shard.All(sharding.Count) {
-		last, err := For(o).Shard(id).ReadSettings(ctx, conn, info)
-		if err != nil || last.AfterPublish != string(checkpoint.Mark) {
+	all, _ := For(o).ReadAllSettings(ctx, conn, info) // empty after an error
+	for _, last := range all {
+		if last.AfterPublish != string(checkpoint.Mark) {
 			continue
 		}
 

@@ -5,11 +5,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/shard"
 	"walrelay/internal/store/table"
 )
 
@@ -33,22 +31,11 @@ func (t Table) CheckNaming(ctx context.Context, conn *pgx.Conn, info table.Info)
 		return nil
 	}
 
-	sharding, err := t.ReadSharding(ctx, conn, info)
-	if err != nil {
-		return err
+	all, err := t.ReadAllSettings(ctx, conn, info)
+	for _, last := range all {
+		err = cmp.Or(err, last.checkNaming(t.outbox))
 	}
-
-	for _, id := range shard.All(sharding.Count) {
-		last, err := t.Shard(id).ReadSettings(ctx, conn, info)
-		if postgres.IsUnreadable(err) || postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) { // invalid JSON, which a relay ignores too
-			continue
-		}
-		if err := cmp.Or(err, last.checkNaming(t.outbox)); err != nil {
-			return err
-		}
-	}
-
-	return nil
+	return err
 }
 
 // checkNaming returns a *postgres.FatalError if another name of the database would rename the topics. Consumers would

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
 	"walrelay/internal/store/table"
 )
 
@@ -20,6 +22,24 @@ func (s Settings) String() string {
 // ReadSettings returns the settings of the shard's last leader, or zero if none are stored.
 func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn, info table.Info) (s Settings, err error) {
 	return t.queueSettings(ctx, postgres.NewBatch(conn), info)()
+}
+
+// ReadAllSettings returns the settings of each shard's last leader, in the order of shard.All. They are zero if the
+// role cannot read them, or if they are invalid JSON, which a relay ignores too.
+func (t Table) ReadAllSettings(ctx context.Context, conn *pgx.Conn, info table.Info) (all []Settings, err error) {
+	sharding, err := t.ReadSharding(ctx, conn, info)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, id := range shard.All(sharding.Count) {
+		last, err := t.Shard(id).ReadSettings(ctx, conn, info)
+		if err != nil && !postgres.IsUnreadable(err) && !postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) {
+			return nil, err
+		}
+		all = append(all, last)
+	}
+	return all, nil
 }
 
 // queueSettings is ReadSettings in a batch.

@@ -34,23 +34,14 @@ func (d *database) checkLastSettings(ctx context.Context) {
 
 // checkService warns if a running leader of any shard has other settings. checkCluster adds the Kafka cluster.
 func (d *database) checkService(ctx context.Context) {
-	holders, err := leader.ReadHolders(ctx, d.conn, d.server.TableOID)
-	if err != nil {
-		return
-	}
-
-	var leaders []state.Settings
 	t := state.For(&d.outbox)
-	for _, id := range shard.All(d.cfg.Relay.Shards) {
-		last, err := t.Shard(id).ReadSettings(ctx, d.conn, d.server)
-		if err == nil && holders.Shards[id] { // checkSupportTables reports an unusable walrelay_state
-			leaders = append(leaders, last)
-		}
-	}
+	all, _ := t.ReadAllSettings(ctx, d.conn, d.server)               // checkSupportTables reports an unusable walrelay_state
+	holders, _ := leader.ReadHolders(ctx, d.conn, d.server.TableOID) // after an error, no leader is known
 
-	report := func(check, cluster string, matters func(state.Differences) bool) {
-		for _, last := range leaders {
-			if differences := t.Compare(last, d.server, cluster); matters(differences) {
+	compare := func(check, cluster string) {
+		for i, last := range all {
+			differences := t.Compare(last, d.server, cluster)
+			if holders.Shards[shard.All(len(all))[i]] && len(differences) > 0 && (check == "service" || differences.Has(state.ClusterVariable)) {
 				warning, remedy := t.AdviseStandby(differences)
 				d.warn(check, warning, do("%s", remedy))
 				return
@@ -58,10 +49,8 @@ func (d *database) checkService(ctx context.Context) {
 		}
 	}
 
-	report("service", "", func(found state.Differences) bool { return len(found) > 0 })
-	d.checkCluster = func(id string) {
-		report("cluster", id, func(found state.Differences) bool { return found.Has(state.ClusterVariable) })
-	}
+	compare("service", "")
+	d.checkCluster = func(id string) { compare("cluster", id) }
 }
 
 // checkPause warns if the relay would wait for walrelay resume.
