@@ -74,9 +74,9 @@ func (s *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 	}
 	if ev != nil && ev.Published {
 		s.warnOfZeroTime()
-	}
-	if ev != nil && ev.Published && fault == nil {
-		s.countIgnored(ev)
+		if fault == nil {
+			s.countIgnored(ev)
+		}
 	}
 
 	r := streamedRow{event: ev, fault: fault, at: s.txn.position}
