@@ -70,7 +70,8 @@ func TestDoctorFindsTheRowFilterOfPolling(t *testing.T) {
 	}
 
 	publication := f.Config(t).Replication.Publication
-	f.DB.Exec(t, "DROP PUBLICATION IF EXISTS "+publication+"; CREATE PUBLICATION "+publication+" FOR TABLE outbox WHERE (event_type = '') WITH (publish = 'insert')")
+	f.DB.Exec(t, "DROP PUBLICATION IF EXISTS "+publication)
+	f.DB.Exec(t, "CREATE PUBLICATION "+publication+" FOR TABLE outbox WHERE (event_type = '') WITH (publish = 'insert')")
 	applyFix(t, f, warning(t, f.Doctor(t), "has a row filter"))
 	if findings := f.Doctor(t); warns(findings, "has a row filter") {
 		t.Errorf("after the fix: %+v", findings)
