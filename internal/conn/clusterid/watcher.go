@@ -28,7 +28,7 @@ func (w *Watcher) ID() string {
 	return Of(resp)
 }
 
-// WarnReplaced logs that events now go to another cluster, once for all shards and tables.
+// WarnReplaced logs that events now go to another cluster. The sink and the relay can both notice that, so it logs once.
 func WarnReplaced(log *slog.Logger, before, now string) {
 	logonce.Warn(log, "cluster "+before+" "+now, "the kafka cluster was replaced: events that were published before may be gone", "before", before, "now", now,
 		"remedy", AuditAdvice)
