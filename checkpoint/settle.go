@@ -125,7 +125,8 @@ func (s Subject) inputSQL() string {
 //
 // If a row is updated between the snapshot and the lock, the locked version is not in the snapshot.
 // The row is then reported as locked and retried. Checking that takes a second lookup, which is
-// skipped for versions older than every transaction that the snapshot considers running.
+// skipped for versions older than every transaction that the snapshot considers running. Likewise,
+// comparing the number of changed rows only saves the lookups for the result if all were changed.
 //
 // wanted is the query for the input rows, ready names the subset that may be changed, and letters
 // holds the CTEs that write their dead letters, if any. If the boolean SQL parameter allOrNone is true, no

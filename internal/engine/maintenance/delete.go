@@ -79,7 +79,7 @@ func (r *retention) deleteRows(ctx context.Context, conn *pgx.Conn, table outbox
 }
 
 // deleteByIDSQL examines the next $2 rows after id $1 and deletes those that are expired and not
-// locked.
+// locked. The ids of walked only bound the work: {old} decides, also among rows that share an id.
 const deleteByIDSQL = `/* walrelay:retention */
 WITH walked AS MATERIALIZED (
 	SELECT o.{id} AS id, {old} AS old, {young} AS young FROM {table} o WHERE o.{id} > $1::bigint ORDER BY o.{id} LIMIT $2
@@ -125,7 +125,8 @@ func (r *retention) deleteByID(ctx context.Context, conn *pgx.Conn, table outbox
 }
 
 // deleteByPageSQL deletes expired rows in heap pages $1 to $2 of the table and of each partition.
-// It returns their count and the size in pages of the largest relation.
+// It returns their count and the size in pages of the largest relation. The pages only bound the work,
+// and the condition on the ctid alone, which the IN implies, gives a TID scan.
 const deleteByPageSQL = `/* walrelay:retention */
 WITH old AS MATERIALIZED (
 	SELECT o.tableoid AS part, o.ctid AS place FROM {table} o WHERE o.ctid >= format('(%s,0)', $1::bigint)::tid AND o.ctid < format('(%s,0)', $2::bigint)::tid

@@ -86,7 +86,7 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 		return false, nil
 	}
 
-	var pending bool
+	var pending bool // the scan would find such a row too, but without an index
 	sql := fmt.Sprintf("/* walrelay:waiting */ SELECT EXISTS (SELECT FROM %s o WHERE %s)", day.table.SQL(), p.rows.pending)
 	if err := postgres.Prepared(ctx, conn, sql).Scan(&pending); err != nil {
 		return false, err

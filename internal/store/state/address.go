@@ -27,6 +27,7 @@ type rowWrite struct {
 
 // atAddressSQL returns a condition that locks and selects the row at a ctid, if it meets another condition. The
 // address may be outdated, and may even belong to another row by now. IS TRUE keeps the planner off the index.
+// The other condition alone decides which row is selected, so the ctid affects only the speed.
 func (t Table) atAddressSQL(ctid, condition string) string {
 	return fmt.Sprintf("ctid = (SELECT ctid FROM %s WHERE ctid = %s::tid AND (%s) IS TRUE FOR UPDATE SKIP LOCKED)", t.SQLName(), ctid, condition)
 }

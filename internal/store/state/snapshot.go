@@ -79,7 +79,7 @@ SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %s) = 
 	return s, nil
 }
 
-// CancelSnapshot removes all remaining ids of the initial snapshot.
+// CancelSnapshot removes all remaining ids of the initial snapshot. It does not rewrite the chunks that are already empty.
 func (t Table) CancelSnapshot(ctx context.Context, conn *pgx.Conn) error {
 	_, err := postgres.Write(ctx, conn,
 		fmt.Sprintf("/* walrelay:snapshot-cancel */ UPDATE %s SET snapshot = NULL WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL",

@@ -120,7 +120,8 @@ SELECT least(coalesce(max(%s), $3::bigint), coalesce(pg_sequence_last_value(pg_g
 }
 
 // skipPublished reads span ids, starting at the first row at or after from. It returns the first
-// pending id, or else the id at which to continue, which is math.MaxInt64 if no row follows.
+// pending id, or else the id at which to continue, which is math.MaxInt64 if no row follows. The end
+// of the range only bounds the work of one statement.
 func (o *Outbox) skipPublished(ctx context.Context, conn *pgx.Conn, info Info, from, span int64) (next int64, pending bool, err error) {
 	var first *int64
 	err = postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:floor */

@@ -77,6 +77,7 @@ func (o *Outbox) MarkUnlocked(ctx context.Context, conn *pgx.Conn, info Info, ro
 		where += " AND " + pageRangeSQL(rows.FirstPage, rows.EndPage)
 	}
 
+	// The IN implies the condition on the ctid alone, which gives a TID scan.
 	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:mark-kept */ WITH locked AS MATERIALIZED (
   SELECT l.tableoid AS part, l.ctid AS tuple FROM %[1]s l WHERE %[2]s AND %[3]s%[4]s FOR UPDATE SKIP LOCKED)
 UPDATE %[1]s o SET %[5]s WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND ((o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)) IS TRUE`,

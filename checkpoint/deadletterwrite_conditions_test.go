@@ -1,0 +1,190 @@
+package checkpoint
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pglogrepl"
+
+	"walrelay/outbox"
+	"walrelay/test/harness"
+)
+
+// Assignments to an existing dead letter.
+const (
+	letterDone      = "letter_done_at = now()"
+	letterBehind    = "letter_reason = 'behind'"
+	letterDiscarded = "letter_request = 'discard'"
+	letterPolled    = "letter_position = null"
+	otherEvent      = "uid = gen_random_uuid()"
+	otherRow        = "seq = 0"
+)
+
+// encounter is a row that needs a dead letter, although the table already has one.
+type encounter struct {
+	existing []string      // how that differs from an open poison row with the same contents, which was streamed at LSN 20
+	lsn      pglogrepl.LSN // of the row's event; 0 if it is polled
+	row      string        // a statement that changes the outbox first
+	want     string        // the dead letters afterwards
+}
+
+func letterColumns() DeadLetterColumns {
+	return DeadLetterColumns{ID: "seq", EventID: "uid", Unique: "seq, uid", Names: []string{"seq", "uid", "aggregate_id", "payload"},
+		Values: []string{"(w.o).seq", "(w.o).uid", "(w.o).aggregate_id", "(w.o).payload"}, Key: "w.key", Open: `(w.o)."sent at" is null`}
+}
+
+func positionAt(lsn pglogrepl.LSN) outbox.Position {
+	if lsn == 0 {
+		return outbox.Position{}
+	}
+	return outbox.Position{Timeline: 1, LSN: lsn}
+}
+
+// prepareEncounter queues the dead letter of row a.
+func (x *table) prepareEncounter(target Subject, columns DeadLetterColumns, e encounter) {
+	x.t.Helper()
+	x.deadLetters = NewDeadLetterBuffer(true)
+	x.deadLetters.Begin(columns, BlockedKeys{}, nil)
+	x.restart(target)
+	x.insert(x.app, "a")
+	if target.Keys == onlyID {
+		id := x.rows["a"].Row.ID()
+		x.rows["a"] = Pending{Row: onlyID.Row(id, id)}
+	}
+
+	x.exec(x.app, fmt.Sprintf(`delete from "Outbox events_dead_letter";
+		insert into "Outbox events_dead_letter" (letter, seq, uid, aggregate_id, payload, letter_reason, letter_position) overriding system value
+		select 1000000, seq, uid, aggregate_id, payload, 'poison', '%v' from "Outbox events";
+		update "Outbox events_dead_letter" set %s; %s`, positionAt(20), strings.Join(append(e.existing, "letter_code = 'old'"), ", "), e.row))
+	x.deadLetters.Add(x.rows["a"].Row, []byte("a"), positionAt(e.lsn), DeadLetter{Reason: Poison, Code: "new"})
+}
+
+// expectEncounters describes each dead letter as old, displaced or new. A reopened one has the number of the old one.
+func (x *table) expectEncounters(target Subject, columns DeadLetterColumns, all []encounter) {
+	x.t.Helper()
+	for _, e := range all {
+		x.prepareEncounter(target, columns, e)
+		x.settle("a")
+		got := x.db.Text(x.t, `select string_agg(case when seq < 0 then 'displaced' when letter = 1000000 and letter_code = 'new' then 'reopened'
+			else letter_code end, ' ' order by letter desc) from "Outbox events_dead_letter"`)
+		if got != e.want {
+			x.t.Errorf("with %s, %+v gives %q", target.After, e, got)
+		}
+	}
+}
+
+func TestExistingDeadLetters(t *testing.T) {
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable+", add letter_rest json", Mark)
+	mark := x.settler.Subject
+	keep := TimestampTarget(testTable, testColumns, Keep)
+	letter := func(assignments ...string) []string { return assignments }
+
+	for _, target := range []Subject{mark, keep} {
+		x.expectEncounters(target, letterColumns(), []encounter{
+			{lsn: 30, want: "new"}, // the application has sent a corrected event
+			{lsn: 20, want: "old"},
+			{want: "old"},
+			{existing: letter(letterBehind), lsn: 30, want: "old"},
+			{existing: letter(letterBehind, letterDone), lsn: 30, want: "new"},
+			{existing: letter(letterPolled), lsn: 30, want: "old"},
+			{existing: letter(letterPolled, letterDiscarded), lsn: 30, want: "old"},
+			{existing: letter(letterPolled, letterDiscarded, letterDone), lsn: 30, want: "new"},
+			{existing: letter(letterDone, otherEvent), want: "old new"},
+			{existing: letter(letterDone, otherRow), want: "old new"},
+		})
+	}
+
+	x.expectEncounters(mark, letterColumns(), []encounter{
+		{existing: letter(letterDone), want: "reopened"},
+		{existing: letter(letterDone), lsn: 20, want: "new"},
+		{existing: letter(letterDone), row: `commit; update "Outbox events" set "sent at" = null`, want: "new"},
+		{existing: letter(otherRow), row: `update "Outbox events" set "sent at" = now()`, want: "old"},
+	})
+	x.expectEncounters(keep, letterColumns(), []encounter{
+		{existing: letter(letterDone), lsn: 20, want: "old"},
+		{existing: letter(letterDone, letterPolled), lsn: 30, want: "old"},
+	})
+
+	// Without an event id, the table is unique on the row id.
+	x.exec(x.app, `delete from "Outbox events_dead_letter"; alter table "Outbox events_dead_letter" add unique (seq)`)
+	reused := letterColumns()
+	reused.Unique = "seq"
+	x.expectEncounters(keep, reused, []encounter{
+		{existing: letter(otherEvent, letterDone), lsn: 20, want: "new"},
+		{existing: letter(otherEvent), lsn: 20, want: "old"},
+	})
+
+	reused.Displace = true
+	x.expectEncounters(mark, reused, []encounter{
+		{existing: letter(otherEvent), want: "displaced new"},
+		{existing: letter(otherEvent, otherRow), want: "old new"},
+		{want: "old"},
+	})
+
+	guarded := mark
+	guarded.Guard = failingGuard
+	x.prepareEncounter(guarded, reused, encounter{existing: letter(otherEvent)})
+	x.expectError("renumber dead letters", "a")
+
+	reused.EventID = "seq"
+	mark.Keys = onlyID
+	x.expectEncounters(mark, reused, []encounter{
+		{lsn: 30, want: "displaced new"},
+		{lsn: 20, want: "old"},
+		{want: "old"},
+		{existing: letter(letterDone), want: "displaced new"},
+		{existing: letter("payload = '1'"), want: "displaced new"},
+		{existing: letter(letterDone), row: `delete from "Outbox events"`, want: "old"},
+	})
+}
+
+func TestDeadLettersOfSettledRows(t *testing.T) {
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	mark := x.settler.Subject
+	const deleted = `delete from "Outbox events"`
+
+	// A row blocks its key only if its own dead letter is open. Otherwise the blocked keys must be loaded again.
+	for _, c := range []struct {
+		existing string
+		outcome  Outcome
+		reload   bool
+	}{
+		{letterBehind, Marked, false},
+		{letterDone, Marked, true},
+		{"letter_error = 'this event has replaced an unpublishable one with the same id'", Marked, true},
+		{otherEvent, RowGone, false},
+		{otherRow, RowGone, false},
+	} {
+		x.prepareEncounter(mark, letterColumns(), encounter{existing: []string{c.existing}, lsn: 20, row: deleted})
+		if got := x.settle("a"); got[0] != c.outcome || x.deadLetters.stale.Load() != c.reload {
+			t.Errorf("%+v: the row is %v, and a reload is due: %t", c, got[0], x.deadLetters.stale.Load())
+		}
+	}
+
+	// The WAL record of a deleted row need not look pending, because it can predate the columns of that condition.
+	x.prepareEncounter(mark, letterColumns(), encounter{existing: []string{otherRow}, lsn: 20})
+	x.insert(x.app, "b")
+	record := x.db.Text(t, `select to_jsonb(o) || '{"sent at": "2001-01-01"}' from "Outbox events" o where aggregate_id = 'b'`)
+	x.deadLetters.SetRowEncoder(func() []byte { return []byte(record) })
+	x.deadLetters.Add(x.rows["b"].Row, []byte("b"), positionAt(30), DeadLetter{Reason: Poison})
+	x.expect([]string{"a"}, Touched)
+	x.exec(x.app, deleted)
+	x.expect([]string{"b"}, Locked)
+	x.expect([]string{"b"}, Marked)
+
+	// With keep too, a row that is missing delays the later dead letters.
+	keep := TimestampTarget(testTable, testColumns, Keep)
+	x.prepareEncounter(keep, letterColumns(), encounter{existing: []string{otherRow}, lsn: 20, row: deleted})
+	x.insert(x.app, "b")
+	x.deadLetters.Add(x.rows["b"].Row, []byte("b"), positionAt(30), DeadLetter{Reason: Poison})
+	x.expect([]string{"a", "b"}, RowGone, Locked)
+
+	keep.Guard = failingGuard
+	x.prepareEncounter(keep, letterColumns(), encounter{})
+	x.expectError("write 1 dead letters", "a")
+	_, err := x.settler.lookUpLetters(t.Context(), &letterBatch{rows: x.pending("a"), outcomes: []Outcome{Marked}})
+	if err == nil || !strings.Contains(err.Error(), "table was renamed") {
+		t.Errorf("the lookup in another table gives the error %v", err)
+	}
+}
