@@ -17,7 +17,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		sessions: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_reconnects_total",
-			Help: "Session restarts, by reason: " + strings.Join(reasons(), ", ") + ".",
+			Help: "Session restarts, by reason: " + strings.Join(reasons(), ", ") + ". " +
+				"Routine ones include swept (reconciliation scan), asked (operator request), released (retried dead letters) and left_keep (change from keep). " +
+				"Check the log for wal_gap, subscriber (a logical replica of another relay's tables) and recurring failures.",
 		}, []string{"reason"}),
 		poison: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_poison_events_total", Help: "Unpublishable events at which the relay halted."}),
