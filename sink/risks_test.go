@@ -121,7 +121,9 @@ func TestLowMinInSyncWarning(t *testing.T) {
 
 	k := startFake(t, kfake.NumBrokers(3))
 	for _, topic := range []string{"a", "b"} {
-		k.create(t, topic, 1, map[string]string{"min.insync.replicas": "1"})
+		if _, err := k.admin.CreateTopic(t.Context(), 1, 3, map[string]*string{"min.insync.replicas": new("1")}, topic); err != nil {
+			t.Fatal(err)
+		}
 	}
 
 	p = start(t, k, nil)
