@@ -56,8 +56,10 @@ func TestMarkingWithoutPublishing(t *testing.T) {
 	})
 
 	// skipAfter makes a change that the UPDATE sees, but not the earlier search for pending rows.
-	skipAfter := func(t *testing.T, o *table.Outbox, change string) error {
+	skipAfter := func(t *testing.T, change string) error {
 		fill(t)
+		o := *r.Outbox
+		o.OID = r.Info.TableOID
 		tx, err := r.Conn.Begin(t.Context())
 		storetest.Must(t, err)
 		defer tx.Rollback(t.Context())
@@ -71,15 +73,13 @@ func TestMarkingWithoutPublishing(t *testing.T) {
 	}
 
 	t.Run("existing rows", func(t *testing.T) {
-		storetest.Must(t, skipAfter(t, r.Outbox, `INSERT INTO public.outbox (id) VALUES (7);
+		storetest.Must(t, skipAfter(t, `INSERT INTO public.outbox (id) VALUES (7);
 			UPDATE public.outbox SET published_at = CASE id WHEN 3 THEN 'epoch'::timestamptz END WHERE id IN (3, 4)`))
 		r.Expect(t, markSQL, "1+ 2+ 3- 4 5 6+ 7")
 	})
 
 	t.Run("another tenant gets the name", func(t *testing.T) {
-		o := *r.Outbox
-		o.OID = r.Info.TableOID
-		storetest.ExpectGuard(t, "SkipPending", skipAfter(t, &o, `ALTER SCHEMA public RENAME TO former; CREATE SCHEMA public;
+		storetest.ExpectGuard(t, "SkipPending", skipAfter(t, `ALTER SCHEMA public RENAME TO former; CREATE SCHEMA public;
 			CREATE TABLE public.outbox AS TABLE former.outbox`))
 	})
 }
