@@ -62,6 +62,12 @@ func (p pattern) matches(test string) bool {
 	return p == nil || slices.ContainsFunc(p, func(a alternative) bool { return a.test.MatchString(test) })
 }
 
+// reaches reports whether a test or subtest that has run is more than a parent of those that the pattern asks for.
+func (p pattern) reaches(name string) bool {
+	test, _, _ := strings.Cut(name, "/")
+	return p == nil || slices.ContainsFunc(p, func(a alternative) bool { return a.test.MatchString(test) && strings.Count(name, "/") >= len(a.subtests) })
+}
+
 // restrictedTo returns the value of -test.run that applies the pattern to these tests only.
 func (p pattern) restrictedTo(tests []string) string {
 	if p == nil {

@@ -75,15 +75,25 @@ func TestOnlyMatchingPackagesAreBuilt(t *testing.T) {
 }
 
 func TestPatternThatMatchesNoSubtestFails(t *testing.T) {
-	j := job{selection: selection{pkg: &testPackage{}}}
-	built := result{}
-	empty := result{job: j, output: "--- PASS: TestA (0.00s)\ntesting: warning: no tests to run\nPASS\n"}
-	ran := result{job: j, output: "--- PASS: TestB (0.00s)\n    --- PASS: TestB/x (0.00s)\nPASS\n"}
-
-	if !matchedNoSubtest([]result{built, empty, empty}) {
-		t.Error("a run without any subtest was accepted")
-	}
-	if matchedNoSubtest([]result{built, empty, ran}) || matchedNoSubtest([]result{built}) {
-		t.Error("a run with a subtest, or of commands only, was refused")
+	const (
+		skipped = "--- SKIP: TestA (0.00s)\n"
+		parent  = "--- PASS: TestB (0.00s)\n"
+		subtest = parent + "    --- PASS: TestB/x (0.00s)\n"
+	)
+	for _, c := range []struct {
+		pattern, output string
+		fails           bool
+	}{
+		{"", parent, false},
+		{"/x", subtest, false},
+		{"/x", parent, true},
+		{"/x/y", subtest, true},
+		{"TestA/x|TestB", parent, false},
+	} {
+		j := job{wanted: mustParse(t, c.pattern)}
+		built := result{}
+		if fails := matchedNoSubtest([]result{built, {job: j, output: skipped}, {job: j, output: c.output}}); fails != c.fails {
+			t.Errorf("-run %q with the output %q fails: %t", c.pattern, c.output, fails)
+		}
 	}
 }

@@ -190,16 +190,15 @@ func (r *report) finish(omitted []string) error {
 	return errors.Join(errs...)
 }
 
-// matchedNoSubtest reports whether -run has excluded all subtests in every job, for which go test only warns.
+// matchedNoSubtest reports whether no job has run a test at the depth that -run asks for. go test would pass.
 func matchedNoSubtest(results []result) (none bool) {
 	for _, r := range results {
-		if r.pkg == nil {
-			continue
+		for name := range r.outcomes() {
+			if r.wanted.reaches(name) {
+				return false
+			}
+			none = true
 		}
-		if !strings.Contains(r.output, "testing: warning: no tests to run") {
-			return false
-		}
-		none = true
 	}
 	return none
 }
