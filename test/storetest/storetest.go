@@ -13,7 +13,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/outbox"
@@ -57,11 +57,10 @@ func New(t *testing.T, ddl string, settings ...string) *Rig {
 
 	cfg, err := env.ParseAsWithOptions[outbox.Config](env.Options{Environment: env.ToMap(settings)})
 	Must(t, err)
-	o, err := table.NewOutbox(r.DB.URL(), cfg, checkpoint.Mark, nil)
+	o, err := setup.Outbox(setup.Settings{Database: r.DB.URL(), Outbox: cfg, AfterPublish: checkpoint.Mark, Slot: "walrelay", Publication: "walrelay"})
 	Must(t, err)
-	o.Names = slot.NewNames("walrelay", "walrelay")
 	o.Database.Tracer = &r.tracer
-	r.Outbox = &o
+	r.Outbox = o
 
 	r.Conn, err = postgres.Connect(t.Context(), o.Database, 0)
 	Must(t, err)
