@@ -65,7 +65,9 @@ func (p pattern) matches(test string) bool {
 // reaches reports whether a test or subtest that has run is more than a parent of those that the pattern asks for.
 func (p pattern) reaches(name string) bool {
 	test, _, _ := strings.Cut(name, "/")
-	return p == nil || slices.ContainsFunc(p, func(a alternative) bool { return a.test.MatchString(test) && strings.Count(name, "/") >= len(a.subtests) })
+	return p == nil || slices.ContainsFunc(p, func(a alternative) bool {
+		return a.test.MatchString(test) && strings.Count(name, "/") >= len(a.subtests)
+	})
 }
 
 // restrictedTo returns the value of -test.run that applies the pattern to these tests only.
