@@ -93,7 +93,8 @@ func TestNumberingOldRows(t *testing.T) {
 	}
 
 	db.Exec(t, "CREATE INDEX ON outbox (walrelay_order) WHERE published_at IS NULL; ANALYZE outbox")
-	plan := db.Text(t, "EXPLAIN (ANALYZE, FORMAT JSON) SELECT * FROM outbox l WHERE published_at IS NULL ORDER BY "+strings.Join(info.Model.Order, ", ")+" LIMIT 500")
+	plan := db.Text(t, "EXPLAIN (ANALYZE, FORMAT JSON) SELECT * FROM outbox l WHERE published_at IS NULL ORDER BY "+
+		strings.Join(info.Model.Order, ", ")+" LIMIT 500")
 	if !strings.Contains(plan, `"Actual Rows": 501`) {
 		t.Errorf("a poll of 500 rows does not stop after them: %s", plan)
 	}

@@ -48,7 +48,8 @@ func TestReplayShowsTheUsualTopics(t *testing.T) {
 	for _, format := range []string{"native", "debezium"} {
 		f := fixture.New(t, fixture.Set("ROUTER_FORMAT", format), fixture.Set("ROUTER_TOPIC", "{service}.{kind}"), fixture.Set("ROUTER_HEADERS", "region"))
 		f.DB.Exec(t, `ALTER TABLE outbox ADD kind text, ADD region text DEFAULT 'eu';
-			INSERT INTO outbox (aggregate_type, aggregate_id, event_type, kind, published_at) VALUES ('A', '1', 'a', 'order', now()), ('A', '2', 'a', 'customer', now())`)
+			INSERT INTO outbox (aggregate_type, aggregate_id, event_type, kind, published_at)
+			VALUES ('A', '1', 'a', 'order', now()), ('A', '2', 'a', 'customer', now())`)
 
 		orders := f.Service + ".order"
 		fixture.Contains(t, replay(t, f, 0, "--all", "--dry-run", "--topic", orders), mixedTopics, "2  "+orders, "1  "+orders, "1  "+f.Service+".customer")
