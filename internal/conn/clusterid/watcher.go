@@ -13,7 +13,10 @@ import (
 )
 
 // Watcher is a kgo hook that follows the current client of one producer. The zero value is ready for use.
-type Watcher struct{ client atomic.Pointer[kgo.Client] }
+type Watcher struct {
+	client atomic.Pointer[kgo.Client]
+	id     atomic.Value // a string; it outlasts a client, whose replacement may stay idle
+}
 
 // AddTo returns a producer's options with this hook.
 func (w *Watcher) AddTo(opts []kgo.Opt) []kgo.Opt { return append(slices.Clip(opts), kgo.WithHooks(w)) }
@@ -21,11 +24,20 @@ func (w *Watcher) AddTo(opts []kgo.Opt) []kgo.Opt { return append(slices.Clip(op
 // OnNewClient implements kgo.HookNewClient.
 func (w *Watcher) OnNewClient(client *kgo.Client) { w.client.Store(client) }
 
-// ID returns the cluster id in the client's latest metadata, or "" if it has none yet. It sends no request.
+// ID returns the latest cluster id that it has found in a client's metadata, or "". It never waits for Kafka.
 func (w *Watcher) ID() string {
-	noTopics := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}
-	resp, _ := w.client.Load().RequestCachedMetadata(context.Background(), noTopics, 0) // only looking up a topic can fail
-	return Of(resp)
+	if client := w.client.Load(); len(client.DiscoveredBrokers()) > 0 { // otherwise the client would send a request
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel() // in case it has just forgotten its brokers
+
+		resp, _ := client.RequestCachedMetadata(ctx, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}, 0)
+		if id := Of(resp); id != "" {
+			w.id.Store(id)
+		}
+	}
+
+	id, _ := w.id.Load().(string)
+	return id
 }
 
 // WarnReplaced logs that events now go to another cluster. The sink and the relay can both notice that, so it logs once.
