@@ -25,7 +25,7 @@ const (
 	maxCrashWait = time.Hour
 )
 
-// crashes counts the server's crashes that have ended a stream which got no further than any before.
+// crashes counts the server's crashes that have ended a stream since one has last got further than any before.
 type crashes struct {
 	version  int           // of the server
 	furthest pglogrepl.LSN // that a stream has reached
@@ -66,22 +66,23 @@ func (c *crashes) observeServer(statsReset string, timeline int32) {
 
 // StreamEnded records how far a stream has read, and the error that has ended it, if any.
 func (k *Keeper) StreamEnded(reached pglogrepl.LSN, err error) {
-	if reached > k.crashes.furthest {
-		k.crashes = crashes{version: k.crashes.version, furthest: reached}
+	c := &k.crashes
+	if reached > c.furthest {
+		c.furthest = reached
+		c.count = 0
+		c.wait = 0
 	}
-	k.crashes.broken = err != nil && !errors.As(err, new(*delivery.RestartError)) && !errors.As(err, new(*delivery.PublishError))
+	c.broken = err != nil && !errors.As(err, new(*delivery.RestartError)) && !errors.As(err, new(*delivery.PublishError))
 }
 
-// detectCrash runs at the start of a session. It sends no query unless a stream has failed and none has got further since.
+// detectCrash runs at the start of a session.
 func (s *Start) detectCrash(ctx context.Context, timeline int32) {
 	c := &s.keeper.crashes
-	if !c.broken && c.statsReset == "" {
-		return
-	}
-
 	rows, err := postgres.QuerySimple(ctx, s.sql.PgConn(), "/* walrelay:stats-reset */ SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver")
 	if err != nil || len(rows) != 1 {
-		s.log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
+		if c.broken {
+			s.log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
+		}
 		c.observeServer("", timeline)
 		return
 	}

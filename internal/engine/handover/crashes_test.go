@@ -46,7 +46,7 @@ func (l *crashLoop) restart(err error) {
 
 func (l *crashLoop) crash() { l.restart(io.EOF) }
 
-func TestOnlyACrashThatEndsAStuckStreamCounts(t *testing.T) {
+func TestOnlyCrashesAtTheSameWALAddUp(t *testing.T) {
 	for name, c := range map[string]struct {
 		third func(*crashLoop)
 		waits bool
@@ -64,7 +64,6 @@ func TestOnlyACrashThatEndsAStuckStreamCounts(t *testing.T) {
 	} {
 		l := newCrashLoop(160009)
 		l.crash()
-		l.crash()
 		must(t, l.crashError())
 
 		c.third(l)
@@ -76,7 +75,7 @@ func TestOnlyACrashThatEndsAStuckStreamCounts(t *testing.T) {
 
 func waitingLoop(version int) *crashLoop {
 	l := newCrashLoop(version)
-	for range crashLimit {
+	for range crashLimit - 1 {
 		l.crash()
 	}
 	return l

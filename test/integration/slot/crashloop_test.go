@@ -25,7 +25,7 @@ func crashAtTheSameWAL(t *testing.T, mode string) (f *fixture.Fixture, r *fixtur
 	const stalled = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walsender' AND wait_event_type = 'Lock'"
 	waits := func() bool { return strings.Contains(r.Log(), crashReason) }
 	for crashes := 0; !waits(); crashes++ {
-		if crashes == 10 { // those of streams that get further do not count
+		if crashes == 10 { // a stream that gets further restarts the count
 			t.Fatalf("the relay still streams after %d crashes", crashes)
 		}
 		if err := server.Control().Restart(t.Context(), localdev.Immediate); err != nil {
