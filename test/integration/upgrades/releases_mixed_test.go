@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )
@@ -41,6 +42,14 @@ func (r *replica) reachedItsMode() bool {
 	return r.mode == "polling" && r.hasLed() || strings.Contains(r.process.Log(), `"msg":"streaming"`)
 }
 
+// stopUnwarned stops a relay that must not have taken another release's settings for different ones.
+func stopUnwarned(t *testing.T, relay *fixture.Binary) {
+	t.Helper()
+	relay.Stop(t)
+	logcheck.Absent(t, relay.Log(), "has other settings")
+	logcheck.Absent(t, relay.Log(), clusterReplaced)
+}
+
 // During a rolling upgrade or rollback, each version remains a standby until the other has exited.
 // Delivery is at-least-once, so that Kafka would neither fence a second leader nor hide its duplicates.
 func TestMixedDeploymentHasOneLeader(t *testing.T) { testMixedDeployment(t, latestRelease) }
@@ -69,7 +78,7 @@ func testMixedDeployment(t *testing.T, released program) {
 				if standby.hasLed() {
 					t.Fatalf("%v became a leader while %v was running:\n%s", standby, leader, standby.process.Log())
 				}
-				leader.process.Stop(t)
+				stopUnwarned(t, leader.process)
 				leader, standby = standby, leader
 			}
 			fixture.Await(t, leader.String()+" is the leader again", leader.hasLed)
@@ -77,7 +86,7 @@ func testMixedDeployment(t *testing.T, released program) {
 			f.More(t, 50)
 			committed := load.Stop()
 			f.Settled(t)
-			leader.process.Stop(t)
+			stopUnwarned(t, leader.process)
 			if v := f.Verify(t, committed); len(v.Repeated) > 0 {
 				t.Errorf("%d of %d events were published twice", len(v.Repeated), len(committed))
 			}

@@ -43,7 +43,7 @@ func testPooledTenants(t *testing.T, released program) {
 	caughtUp()
 	for i, next := range []program{current, released, current} {
 		replica := fixture.Program(t, next.path(t), f.Environ(), "run").Ready(t)
-		leader.Stop(t)
+		stopUnwarned(t, leader)
 		leader = replica
 		if i == 0 {
 			current.command(t, f, "migrate", "up")
@@ -53,7 +53,7 @@ func testPooledTenants(t *testing.T, released program) {
 
 	committed := stop()
 	f.Events(t, len(committed))
-	leader.Stop(t)
+	stopUnwarned(t, leader)
 	if v := f.Verify(t, committed); len(v.Repeated) > 0 {
 		t.Errorf("%d of %d events were published twice", len(v.Repeated), len(committed))
 	}
