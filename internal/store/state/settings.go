@@ -42,12 +42,17 @@ func (t Table) ReadAllSettings(ctx context.Context, conn *pgx.Conn, info table.I
 	return all, nil
 }
 
+// fromSettingsSQL returns the clauses that select the entry with the settings as s. name is SQL for the outbox's name.
+// Like ReadState, it matches a renamed table by its OID.
+func (t Table) fromSettingsSQL(name string, info table.Info) string {
+	return fmt.Sprintf(`FROM %[1]s s, pg_control_system() c
+WHERE s.shard = %[2]d AND (s.outbox = %[3]s OR s.table_oid = %[4]d AND s.system_id = c.system_identifier AND %[5]s)
+ORDER BY s.outbox <> %[3]s, s.updated_at DESC LIMIT 1`, t.SQLName(), settingsRow, name, info.TableOID, t.sameShardSQL())
+}
+
 // queueSettings is ReadSettings in a batch.
 func (t Table) queueSettings(ctx context.Context, b *postgres.Batch, info table.Info) func() (Settings, error) {
-	// Like ReadState, match a renamed table by its OID.
-	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:settings-read */ SELECT coalesce(s.snapshot, '{}')::json FROM %s s, pg_control_system() c
-WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = %d AND s.system_id = c.system_identifier AND %s) ORDER BY s.outbox <> $1, s.updated_at DESC LIMIT 1`,
-		t.SQLName(), settingsRow, info.TableOID, t.sameShardSQL()), t.Name())
+	rows := b.Query(ctx, "/* walrelay:settings-read */ SELECT coalesce(s.snapshot, '{}')::json "+t.fromSettingsSQL("$1", info), t.Name())
 	return func() (Settings, error) {
 		var entry struct {
 			Settings
@@ -99,26 +104,30 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 }
 
 // AmendSettings replaces the Naming, the Selection and the Routing of the stored settings. Unlike WriteSettings, it
-// preserves the LastLeader. It finds nothing while the settings of a renamed table are stored under its old name.
-func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, s Settings) (found bool, err error) {
+// preserves the LastLeader. If they are still stored under the old name of a renamed table, it amends a copy.
+func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, info table.Info, s Settings) error {
 	text, err := json.Marshal(struct {
 		Naming
 		Selection
 		Routing table.Routing `json:"routing"`
 	}{s.Naming, s.Selection, s.Routing})
 	if err != nil {
-		return false, err
+		return err
 	}
 
-	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
-UPDATE %s SET snapshot = (snapshot::jsonb - 'service' - 'pending' - 'mark_column' || %s::jsonb
-  || jsonb_build_object('routing_of', snapshot::jsonb -> 'poller'))::text, updated_at = now() WHERE outbox = %s AND shard = %d%s`,
-		t.SQLName(), postgres.Literal(string(text)), postgres.Literal(t.Name()), settingsRow, t.outbox.GuardSQL("AND")))
+	name := postgres.Literal(t.Name())
+	amended := fmt.Sprintf(`(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' || %s::jsonb
+  || jsonb_build_object('routing_of', s.snapshot::jsonb -> 'poller'))::text`, postgres.Literal(string(text)))
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
+INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot)
+SELECT %[2]s, s.shard, s.table_oid, s.system_id, %[3]s FROM (SELECT s.* %[4]s) s%[5]s
+ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = %[3]s, updated_at = now()`,
+		t.SQLName(), name, amended, t.fromSettingsSQL(name, info), t.outbox.GuardSQL("WHERE")))
 	if err != nil {
-		return false, fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
 	}
 
-	return tag.RowsAffected() > 0, nil
+	return nil
 }
 
 // StoreRouting replaces the stored Routing if the process is the last leader, so conn need not hold the advisory lock.
