@@ -125,7 +125,7 @@ func (o *Outbox) CheckLostCondition(ctx context.Context, conn *pgx.Conn, info In
 	err := postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:lost-condition */ SELECT EXISTS (SELECT FROM %s WHERE %s AND %s)",
 		o.Table.SQL(), o.PendingSQL(info), excluded)).Scan(&found)
 	if err != nil {
-		return fmt.Errorf("look for rows that are pending because OUTBOX_PENDING is unset: %w", err)
+		return fmt.Errorf("look for rows that are pending because OUTBOX_PENDING is unset (RELAY_EXISTING_ROWS=publish omits this check): %w", err)
 	}
 	if !found {
 		return nil
@@ -134,7 +134,7 @@ func (o *Outbox) CheckLostCondition(ctx context.Context, conn *pgx.Conn, info In
 	remedy := "set OUTBOX_PENDING=" + plain.Quote(previous) + " again, or RELAY_EXISTING_ROWS=publish to publish those rows"
 	if info.HasPublishedAt {
 		remedy += "; or, to skip them, run" + postgres.ShowSQL("UPDATE %s SET %s = now() WHERE %s AND %s",
-			o.Table.SQL(), postgres.Ident(o.Columns.PublishedAt), info.Model.PendingSQL(""), excluded)
+			o.Table.SQL(), postgres.Ident(o.Columns.PublishedAt), o.PendingSQL(info), excluded)
 	}
 
 	return &postgres.FatalError{

@@ -84,6 +84,28 @@ func TestRoutingAfterARollbackIsUnknown(t *testing.T) {
 	fixture.Contains(t, fmt.Sprint(in.Doctor(t)), "ROUTER_FORMAT is native instead of cloudevents", "KAFKA_BROKERS is staging instead of green")
 }
 
+// The entry is still stored under the table's old name when the first leader amends it.
+func TestSettingsThatChangeWithARenameAreStored(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling")
+	publish := func() (log string) {
+		relay := in.start()
+		in.write()
+		in.awaitEvents()
+		relay.Stop(t)
+		return relay.Log()
+	}
+	publish()
+
+	in.DB.Exec(t, `ALTER TABLE outbox RENAME published_at TO sent_at; ALTER TABLE outbox RENAME TO events;
+		ALTER TABLE outbox_dead_letter RENAME published_at TO sent_at; ALTER TABLE outbox_dead_letter RENAME TO events_dead_letter`)
+	in.table = "events"
+	in.set("OUTBOX_TABLE=public.events OUTBOX_COLUMN_PUBLISHED_AT=sent_at")
+	fixture.Contains(t, publish(), "OUTBOX_COLUMN_PUBLISHED_AT is sent_at instead of published_at")
+	logcheck.Absent(t, publish(), otherSettings)
+	in.expectEachOnce()
+}
+
 func TestLostPendingCondition(t *testing.T) {
 	t.Parallel()
 	const reason = "OUTBOX_PENDING is unset"
@@ -112,4 +134,24 @@ func TestLostPendingCondition(t *testing.T) {
 	publish("OUTBOX_PENDING=status=NEW,published_at")
 	publish("RELAY_EXISTING_ROWS=publish")
 	in.await("0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+}
+
+// Rows outside the row filter may wait for another publisher, and retention would delete them once they are marked.
+func TestSkippingAfterALostConditionKeepsTheRowFilter(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling OUTBOX_PENDING=status=NEW,published_at")
+	if in.DB.Text(t, "SELECT current_setting('server_version_num')::int < 150000") == "t" {
+		t.Skip("row filters need PostgreSQL 15")
+	}
+
+	in.DB.Exec(t, `ALTER TABLE outbox ADD status text DEFAULT 'NEW';
+		ALTER PUBLICATION `+in.DB.Text(t, "SELECT pubname FROM pg_publication")+` SET TABLE outbox WHERE (aggregate_type = 'Order');
+		INSERT INTO outbox (aggregate_type, aggregate_id, event_type, status) VALUES ('Order', '1', 'a', 'CANCELLED'), ('Mail', '2', 'a', 'QUEUED')`)
+	in.start().Stop(t)
+
+	in.set("OUTBOX_PENDING=")
+	in.applyFix(in.expectRefusal("OUTBOX_PENDING is unset"), "UPDATE")
+	if marked := in.DB.Text(t, "SELECT string_agg(aggregate_type, ',' ORDER BY id) FROM outbox WHERE published_at IS NOT NULL"); marked != "Order" {
+		t.Errorf("the statement has marked the rows of %s, want only those of Order", marked)
+	}
 }
