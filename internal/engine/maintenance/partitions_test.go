@@ -270,6 +270,21 @@ func TestLastPartitionStays(t *testing.T) {
 	}
 }
 
+// A table that has moved on to another scheme keeps its last daily partition, and the rows of its other partitions still expire.
+func TestRowsExpireBesideTheLastPartition(t *testing.T) {
+	d := newDaily(t)
+	next := d.old.Start.AddDate(0, 0, 1).Format(time.RFC3339)
+	d.db.Exec(t, fmt.Sprintf(`CREATE TABLE outbox_rest PARTITION OF outbox FOR VALUES FROM ('%[1]s') TO (MAXVALUE);
+		INSERT INTO outbox (status, created_at, published_at) VALUES ('SENT', '%[1]s', '%[1]s'), ('NEW', '%[1]s', NULL)`, next))
+
+	if err := d.roundOn(t.Context(), d.conn); err != nil {
+		t.Fatal(err)
+	}
+	if left := d.db.Text(t, "SELECT string_agg(status, ' ') FROM outbox"); left != "NEW" {
+		t.Errorf("the rows %s are left, want NEW", left)
+	}
+}
+
 func TestTimeouts(t *testing.T) {
 	for _, c := range []struct {
 		code     string

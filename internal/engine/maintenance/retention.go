@@ -176,12 +176,9 @@ func (r *retention) roundOn(ctx context.Context, conn *pgx.Conn) error {
 
 	r.partitions.rows = r.rows
 	err = errors.Join(err, r.partitions.dropping.failure(l.now, r.partitions.drop(ctx, conn, l)))
-	if len(l.days) == 1 { // the last partition is never dropped, but its rows expire
-		for _, day := range l.days {
-			err = errors.Join(err, r.deleteRows(ctx, conn, day.table))
-		}
-	}
-	if l.defaultPartition != nil {
+	if len(l.days) == 1 { // the last daily partition is never dropped, but its rows expire, as do those of other schemes
+		err = errors.Join(err, r.deleteRows(ctx, conn, r.outbox.Table))
+	} else if l.defaultPartition != nil {
 		err = errors.Join(err, r.deleteRows(ctx, conn, *l.defaultPartition))
 	}
 
