@@ -23,7 +23,7 @@ type ignoredSearch struct {
 	checked time.Time
 	session time.Time // of that check
 
-	newest   table.Newest // from the last check that succeeded
+	newest   table.Newest // the reference for the next check
 	progress Progress     // before that query; zero if the next check cannot be compared with it
 
 	warnedZeroTime bool
@@ -47,6 +47,23 @@ func markedNothing(before, after Progress) bool {
 	return sameSession && before.Received == after.Received && before.Settled == after.Settled && after.Counts == delivery.Counts{}
 }
 
+// compare returns the number of rows that were ignored since the last check. before and after enclose the query for newest.
+func (c *ignoredSearch) compare(newest table.Newest, before, after Progress) (rows int) {
+	if markedNothing(c.progress, after) {
+		// An update can move a published row to the last pages, where it looks new. The statistics
+		// can be late, so the reference stays until they show an insert.
+		inserts := int(newest.Inserts - c.newest.Inserts)
+		if inserts == 0 {
+			return 0
+		}
+		rows = max(0, min(newest.AddedSince(c.newest), inserts)) // the statistics may have been reset
+	}
+
+	c.newest = newest
+	c.progress = before
+	return rows
+}
+
 // searchIgnored runs the check if it is due. It fails only if the connection is unusable.
 func (smp *sampler) searchIgnored(ctx context.Context, s *sample, snap Snapshot) error {
 	c := &smp.ignored
@@ -66,12 +83,9 @@ func (smp *sampler) searchIgnored(ctx context.Context, s *sample, snap Snapshot)
 		return err
 	}
 
-	if rows := newest.AddedSince(c.newest); rows > 0 && markedNothing(c.progress, smp.snapshot().Progress) {
+	if rows := c.compare(newest, snap.Progress, smp.snapshot().Progress); rows > 0 {
 		smp.onIgnored(rows, &info.Model)
 	}
-
-	c.newest = newest
-	c.progress = snap.Progress
 	if s.LeavingKeep { // Progress omits the marks of the rows that keep has published
 		c.progress = Progress{}
 	}

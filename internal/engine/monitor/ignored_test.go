@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/table"
 )
 
 func TestWhenTheSearchForIgnoredRowsIsDue(t *testing.T) {
@@ -51,6 +52,29 @@ func TestMarkedNothing(t *testing.T) {
 		change(&after)
 		if markedNothing(idle, after) {
 			t.Errorf("%s: the relay's own marks would count as ignored rows", name)
+		}
+	}
+}
+
+func TestOnlyInsertedRowsCountAsIgnored(t *testing.T) {
+	type rows = map[string]uint32
+	idle := Progress{Leader: true, Since: time.Now()}
+	var search ignoredSearch
+	for _, step := range []struct {
+		name   string
+		newest table.Newest
+		want   int
+	}{
+		{"the first check", table.Newest{NotPending: rows{"a": 90}, NextXID: 100, Inserts: 50}, 0},
+		{"an insert that the statistics lack", table.Newest{NotPending: rows{"a": 90, "b": 100}, NextXID: 101, Inserts: 50}, 0},
+		{"the statistics catch up", table.Newest{NotPending: rows{"a": 90, "b": 100}, NextXID: 101, Inserts: 51}, 1},
+		{"an update moves published rows to the last page", table.Newest{NotPending: rows{"c": 101, "d": 101}, NextXID: 102, Inserts: 51}, 0},
+		{"one insert follows", table.Newest{NotPending: rows{"c": 101, "d": 101, "e": 102}, NextXID: 103, Inserts: 52}, 1},
+		{"the statistics are reset", table.Newest{NotPending: rows{"f": 103}, NextXID: 104}, 0},
+		{"an insert after that", table.Newest{NotPending: rows{"f": 103, "g": 104}, NextXID: 105, Inserts: 1}, 1},
+	} {
+		if got := search.compare(step.newest, idle, idle); got != step.want {
+			t.Errorf("%s: %d rows, want %d", step.name, got, step.want)
 		}
 	}
 }

@@ -38,6 +38,7 @@ type Newest struct {
 	// NotPending has the xmin of the rows that are not pending, by row id. It omits restored rows and those outside the row filter.
 	NotPending map[string]uint32
 	NextXID    uint32 // the first transaction id that was unassigned
+	Inserts    int64  // into the table, according to the statistics, which can be seconds late
 	ZeroTime   bool   // a row satisfies ZeroTimeSQL
 }
 
@@ -72,7 +73,8 @@ func (o *Outbox) ReadNewest(ctx context.Context, conn *pgx.Conn, info Info) (n N
 
 	result, err := postgres.Probe(ctx, conn.PgConn(), "SET LOCAL lock_timeout = 100", `/* walrelay:newest */
 SELECT json_build_object('NotPending', json_object_agg(id, xid::text::bigint) FILTER (WHERE not_pending AND id IS NOT NULL),
-                         'NextXID', pg_snapshot_xmax(pg_current_snapshot())::xid::text::bigint, 'ZeroTime', bool_or(zero_time))
+                         'NextXID', pg_snapshot_xmax(pg_current_snapshot())::xid::text::bigint, 'ZeroTime', bool_or(zero_time),
+                         'Inserts', (SELECT sum(pg_stat_get_tuples_inserted(part)) FROM unnest(`+TreeSQL(fmt.Sprintf("%d::oid", info.TableOID))+`) part))
 FROM (`+newest+`) t (id, xid, not_pending, zero_time)`)
 	if err != nil {
 		return n, fmt.Errorf("read the newest rows of %s: %w", o.Table, err)
