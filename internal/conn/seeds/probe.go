@@ -16,11 +16,15 @@ import (
 
 const (
 	probeTimeout  = 10 * time.Second
-	probeInterval = time.Minute            // until all addresses have responded to one probe
-	grace         = 500 * time.Millisecond // for the other addresses, once one has responded
-	rest          = 5 * time.Second        // after a needless probe, so that slow brokers do not get one for each request
+	probeInterval = time.Minute     // until all addresses have responded to one probe
+	rest          = 5 * time.Second // after a needless probe, so that slow brokers do not get one for each request
+)
 
-	responderGrace = 200 * time.Millisecond // shorter than grace, because events wait for Responders
+// These periods begin when the first address responds.
+const (
+	responderGrace = 200 * time.Millisecond  // until Responders returns
+	grace          = 500 * time.Millisecond  // until the first record no longer waits for the comparison
+	tolerance      = 1500 * time.Millisecond // until a relay leaves out the others, which may only be distant
 )
 
 // Compare requests the first probe, and returns a channel that is closed when the addresses that respond are known to be
@@ -78,12 +82,13 @@ func (s *Selector) probe(ctx context.Context, compared func()) (responses int, e
 	defer stop()
 
 	var ids clusterid.Comparison
-	var overdue <-chan time.Time
+	var released, overdue <-chan time.Time
 	hanging := slices.Clone(s.addresses)
 	for left := len(s.addresses); left > 0; {
 		select {
 		case <-overdue:
 			s.leaveOut(hanging)
+		case <-released:
 			compared()
 		case a := <-answers:
 			left--
@@ -99,7 +104,8 @@ func (s *Selector) probe(ctx context.Context, compared func()) (responses int, e
 			}
 			responses++
 			if responses == 1 {
-				overdue = time.After(grace)
+				released = time.After(grace)
+				overdue = time.After(s.tolerance)
 			}
 		}
 	}

@@ -23,6 +23,7 @@ type Selector struct {
 	addresses []string
 	connect   []kgo.Opt // for probes; it lacks the hooks, which may expect one client at a time
 	log       *slog.Logger
+	tolerance time.Duration
 
 	suspicion chan struct{} // requests a probe
 	compared  chan struct{}
@@ -56,6 +57,7 @@ func New(model *kgo.Client, log *slog.Logger) *Selector {
 			kgo.DisableClientMetrics(),
 		},
 		log:       log,
+		tolerance: tolerance,
 		suspicion: make(chan struct{}, 1),
 		compared:  make(chan struct{}),
 	}
@@ -76,6 +78,7 @@ func NewClient(connect []kgo.Opt, opts ...kgo.Opt) (*kgo.Client, error) {
 	model.Close()
 
 	s := New(model, slog.New(slog.DiscardHandler))
+	s.tolerance = grace // the command has already waited when a probe begins
 	client, err := kgo.NewClient(slices.Concat(connect, opts, s.Options(model.OptValue(kgo.Dialer).(dialFunc)))...)
 	if err != nil {
 		return nil, err
@@ -86,14 +89,14 @@ func NewClient(connect []kgo.Opt, opts ...kgo.Opt) (*kgo.Client, error) {
 	return client, nil
 }
 
-// Ping is client.Ping, which fails if a selector shortens the list of addresses meanwhile, and is then repeated.
+// Ping is client.Ping, which fails if a selector changes the list of addresses meanwhile, and is then repeated.
 func Ping(ctx context.Context, client *kgo.Client) error {
-	before := len(client.SeedBrokers())
-	err := client.Ping(ctx)
-	if err != nil && len(client.SeedBrokers()) != before {
-		return client.Ping(ctx)
+	for {
+		before := len(client.SeedBrokers())
+		if err := client.Ping(ctx); err == nil || len(client.SeedBrokers()) == before {
+			return err
+		}
 	}
-	return err
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)

@@ -290,10 +290,15 @@ func TestComparisonDoesNotAwaitAHangingAddress(t *testing.T) {
 
 		began := time.Now()
 		<-s.Compare()
+		if waited := time.Since(began); waited != grace {
+			t.Errorf("the comparison took %v", waited)
+		}
+
+		time.Sleep(tolerance)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if list := s.listLocked(); time.Since(began) != grace || !slices.Equal(list, []string{"b:1"}) {
-			t.Errorf("%v were chosen after %v", list, time.Since(began))
+		if list := s.listLocked(); !slices.Equal(list, []string{"b:1"}) {
+			t.Errorf("%v were chosen", list)
 		}
 	})
 }
