@@ -24,8 +24,8 @@
 //	watchdog          Logs missing acknowledgements, and detects a stalled client.
 //	monitor           Asks Kafka for new partitions, and for a transaction that cannot end.
 //	ping              At the start, contacts a broker until one responds.
-//	seeds.Run         Checks that the bootstrap addresses belong to one cluster, and leaves out
-//	                  those that hang.
+//	seeds.Run         At the start, checks that the bootstrap addresses belong to one cluster.
+//	                  Leaves out those that hang.
 //
 // # A topic's transitions
 //

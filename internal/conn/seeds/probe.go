@@ -34,7 +34,8 @@ func (s *Selector) Compare() <-chan struct{} {
 	return s.compared
 }
 
-// Run probes the addresses when necessary, until ctx is canceled. It returns an error if they belong to different clusters.
+// Run probes the addresses when necessary, until ctx is canceled. It returns an error if they belong to different clusters,
+// unless all have been in one before: a move by DNS does not reach every name at the same time.
 func (s *Selector) Run(ctx context.Context) error {
 	compared := sync.OnceFunc(func() { close(s.compared) })
 	if len(s.addresses) < 2 {
@@ -99,7 +100,7 @@ func (s *Selector) probe(ctx context.Context, compared func()) (responses int, e
 				continue
 			}
 
-			if err := ids.Add(a.address, a.clusterID); err != nil {
+			if err := ids.Add(a.address, a.clusterID); err != nil && !s.agreed {
 				return 0, err
 			}
 			responses++
@@ -115,6 +116,7 @@ func (s *Selector) probe(ctx context.Context, compared func()) (responses int, e
 		return 0, nil
 	}
 
+	s.agreed = s.agreed || responses == len(s.addresses)
 	s.leaveOut(hanging)
 	s.report(hanging)
 	compared()

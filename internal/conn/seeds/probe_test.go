@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -69,4 +70,33 @@ func TestSlowerAddressIsNoOutage(t *testing.T) {
 			expectAddresses(t, client, 2)
 		})
 	}
+}
+
+// DNS does not move all names at the same time.
+func TestMoveToAnotherClusterIsNotRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		other, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.Ports(9093), kfake.ListenFn(n.Listen), kfake.ClusterID("other"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer other.Close()
+
+		var moved atomic.Bool
+		s, _, done := startAsRelay(t, func(ctx context.Context, network, address string) (net.Conn, error) {
+			if moved.Load() && address == "a:1" {
+				return n.DialContext(ctx, network, other.ListenAddrs()[0])
+			}
+			return n.dial(ctx, network, address)
+		})
+		time.Sleep(probeTimeout)
+
+		moved.Store(true)
+		s.suspect()
+		select {
+		case err := <-done:
+			t.Errorf("the selector has ended: %v", err)
+		case <-time.After(probeTimeout):
+		}
+	})
 }

@@ -28,6 +28,7 @@ type Selector struct {
 	suspicion chan struct{} // requests a probe
 	compared  chan struct{}
 	reported  []string // the addresses that were logged as hanging; belongs to Run
+	agreed    bool     // all addresses have reported one cluster; belongs to Run
 
 	mu struct {
 		sync.Mutex
