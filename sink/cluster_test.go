@@ -138,8 +138,9 @@ func TestHangingAddressIsLeftOutByEveryClient(t *testing.T) {
 	transactional.resume(t, "shard")
 
 	for _, r := range []*running{p, transactional} {
-		if n := len(r.client.Load().SeedBrokers()); n != 1 || r.log.count("kafka unreachable") > 0 {
-			t.Errorf("the client has %d bootstrap addresses, want 1 and no warning of an outage", n)
+		eventually(t, "one bootstrap address", func() bool { return len(r.client.Load().SeedBrokers()) == 1 })
+		if r.log.count("kafka unreachable") > 0 {
+			t.Error("the log reports an outage")
 		}
 	}
 }
