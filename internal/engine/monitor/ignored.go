@@ -54,6 +54,7 @@ func (c *ignoredSearch) compare(newest table.Newest, before, after Progress) (ro
 		// can be late, so the reference stays until they show an insert.
 		inserts := int(newest.Inserts - c.newest.Inserts)
 		if inserts == 0 {
+			c.newest.ZeroTime = newest.ZeroTime
 			return 0
 		}
 		rows = max(0, min(newest.AddedSince(c.newest), inserts)) // the statistics may have been reset

@@ -112,3 +112,15 @@ func TestIgnoredRowsAreReportedWhileNothingIsPublished(t *testing.T) {
 	r.snap.Standby = true
 	expect("a former leader", "")
 }
+
+// With track_counts off, the statistics never show an insert.
+func TestZeroTimeIsFoundWithoutStatistics(t *testing.T) {
+	idle := Progress{Leader: true, Since: time.Now()}
+	var search ignoredSearch
+	search.compare(table.Newest{NextXID: 100}, idle, idle)
+	search.compare(table.Newest{NotPending: map[string]uint32{"a": 100}, NextXID: 101, ZeroTime: true}, idle, idle)
+
+	if !search.newest.ZeroTime {
+		t.Error("the zero time of the second check is not reported")
+	}
+}
