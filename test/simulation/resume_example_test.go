@@ -48,7 +48,12 @@ func TestFiveRows(t *testing.T) {
 				writes = append(writes, Step{At: at(row), Do: w})
 			}
 
-			r := mustPass(t, Plan{Setup: setup, Steps: steps(writes, c.before, []Step{{At: at(5) + 5*time.Second, Do: c.crash}})})
+			p := Plan{Setup: setup, Steps: steps(writes, c.before, []Step{{At: at(5) + 5*time.Second, Do: c.crash}})}
+			if c.withoutState {
+				p.Expect = []Exception{Forgotten} // the crash rewinds the slot, which is the only record of progress
+			}
+
+			r := mustPass(t, p)
 			var duplicated []int
 			for row := 1; row <= 5; row++ {
 				if slices.Contains(r.Duplicated, write(row).eventID(0)) {
