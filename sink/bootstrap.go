@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/internal/conn/clusterid"
+	"walrelay/internal/conn/kafkameta"
 )
 
 // The searches of chooseSeeds do not count towards resumeTimeout, all of which slow connections can need.
@@ -26,7 +27,7 @@ type knownCluster struct {
 
 // clusterOf reads the client's cache, which takes no request. It returns nil unless the cluster has an id.
 func clusterOf(ctx context.Context, client *kgo.Client) *knownCluster {
-	meta, err := client.RequestCachedMetadata(ctx, metadataRequest(nil), 0)
+	meta, err := client.RequestCachedMetadata(ctx, kafkameta.Request(), 0)
 	if err != nil || clusterid.Of(meta) == "" {
 		return nil
 	}

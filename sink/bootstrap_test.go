@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"walrelay/internal/conn/clusterid"
+	"walrelay/internal/conn/kafkameta"
 )
 
 const (
@@ -63,7 +64,7 @@ func expectOnlyAliasAsSeed(t *testing.T, s *eventStream, dns *aliases) {
 	t.Helper()
 	dns.targets.Store(bootstrapAlias, startKafka3(t, "green").brokers[0])
 	for _, seed := range s.client.Load().SeedBrokers() {
-		if resp, err := metadataRequest(nil).RequestWith(t.Context(), seed); err != nil || clusterid.Of(resp) != "green" {
+		if resp, err := kafkameta.Request().RequestWith(t.Context(), seed); err != nil || clusterid.Of(resp) != "green" {
 			t.Errorf("a bootstrap address leads to cluster %q, with error %v", clusterid.Of(resp), err)
 		}
 	}

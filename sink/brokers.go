@@ -5,8 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
+
+	"walrelay/internal/conn/kafkameta"
 )
 
 // CheckBrokers returns nil if every broker in the cluster's current metadata responds before ctx
@@ -14,10 +15,7 @@ import (
 // whole cluster or this process's network path has failed. It is safe for concurrent use.
 func (p *Producer) CheckBrokers(ctx context.Context) error {
 	client := p.client.Load()
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{} // nil would request all topics
-
-	meta, err := req.RequestWith(ctx, client)
+	meta, err := kafkameta.Request().RequestWith(ctx, client)
 	if err != nil {
 		return fmt.Errorf("list the brokers: %w", err)
 	}
@@ -28,8 +26,7 @@ func (p *Producer) CheckBrokers(ctx context.Context) error {
 	var group errgroup.Group
 	for _, b := range meta.Brokers {
 		group.Go(func() error {
-			own := *req // the client sets the version of a request
-			if _, err := client.Broker(int(b.NodeID)).RetriableRequest(ctx, &own); err != nil {
+			if _, err := client.Broker(int(b.NodeID)).RetriableRequest(ctx, kafkameta.Request()); err != nil {
 				return fmt.Errorf("broker %d at %s:%d: %w", b.NodeID, b.Host, b.Port, err)
 			}
 			return nil

@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/internal/conn/kafkameta"
 )
 
 // WritableTopics returns those of the topics that are expected to accept a record now. The caller
@@ -30,7 +32,7 @@ func (p *Producer) WritableTopics(ctx context.Context, names []string) (writable
 
 	// A lookup opens every topic that the user may describe, even without the Write ACL.
 	for chunk := range slices.Chunk(open, maxTopicsPerRequest) {
-		req := metadataRequest(chunk)
+		req := kafkameta.Request(chunk...)
 		req.IncludeTopicAuthorizedOperations = true
 
 		resp, err := p.requestMetadata(ctx, req)

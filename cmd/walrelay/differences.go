@@ -16,6 +16,7 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/clusterid"
+	"walrelay/internal/conn/kafkameta"
 	"walrelay/internal/conn/seeds"
 	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/state"
@@ -80,14 +81,8 @@ func fetchMetadata(ctx context.Context, kafka sink.Config, topics ...string) *km
 	}
 	defer client.Close()
 
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{} // nil would request all topics
-	for _, topic := range topics {
-		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &topic})
-	}
-
 	ctx, done := context.WithTimeout(ctx, adviceTimeout)
 	defer done()
-	resp, _ := req.RequestWith(ctx, client) // nil after an error
+	resp, _ := kafkameta.Request(topics...).RequestWith(ctx, client) // nil after an error
 	return resp
 }

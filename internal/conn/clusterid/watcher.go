@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/internal/base/logonce"
+	"walrelay/internal/conn/kafkameta"
 )
 
 // Watcher is a kgo hook that follows the current client of one producer. The zero value is ready for use.
@@ -30,7 +30,7 @@ func (w *Watcher) ID() string {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel() // in case it has just forgotten its brokers
 
-		resp, _ := client.RequestCachedMetadata(ctx, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}, 0)
+		resp, _ := client.RequestCachedMetadata(ctx, kafkameta.Request(), 0)
 		if id := Of(resp); id != "" {
 			w.id.Store(id)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"walrelay/internal/base/timing"
 	"walrelay/internal/conn/clusterid"
+	"walrelay/internal/conn/kafkameta"
 )
 
 const (
@@ -189,7 +190,5 @@ func (s *Selector) metadata(ctx context.Context, address string) (*kmsg.Metadata
 	}
 	defer client.Close()
 
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{} // nil would request all topics
-	return req.RequestWith(ctx, client.SeedBrokers()[0])
+	return kafkameta.Request().RequestWith(ctx, client.SeedBrokers()[0])
 }

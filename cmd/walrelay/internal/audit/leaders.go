@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/internal/conn/kafkameta"
 )
 
 // listEndOffsets fails unless the offsets come from the current leaders.
@@ -70,13 +72,7 @@ func (c *consumer) newestLeaderEpochs(ctx context.Context) (map[topicPartition]i
 
 // metadataOf returns what one broker knows about the audited topics, which is nothing if it does not answer.
 func (c *consumer) metadataOf(ctx context.Context, broker int32) *kmsg.MetadataResponse {
-	request := kmsg.NewPtrMetadataRequest()
-	request.AllowAutoTopicCreation = false
-	for _, name := range c.names {
-		request.Topics = append(request.Topics, kmsg.MetadataRequestTopic{Topic: &name})
-	}
-
-	response, err := request.RequestWith(ctx, c.client.Broker(int(broker)))
+	response, err := kafkameta.Request(c.names...).RequestWith(ctx, c.client.Broker(int(broker)))
 	if err != nil {
 		return kmsg.NewPtrMetadataResponse()
 	}

@@ -18,6 +18,7 @@ import (
 
 	"walrelay/internal/base/timing"
 	"walrelay/internal/conn/clusterid"
+	"walrelay/internal/conn/kafkameta"
 	"walrelay/relay"
 	"walrelay/router"
 )
@@ -207,9 +208,7 @@ func (c *cluster) ping(ctx context.Context, to []*kgo.Broker) ([]*kmsg.MetadataR
 			ctx, done := context.WithTimeout(ctx, requestTimeout)
 			defer done()
 
-			req := kmsg.NewPtrMetadataRequest()
-			req.Topics = []kmsg.MetadataRequestTopic{}
-			resp, err := b.Request(ctx, req)
+			resp, err := b.Request(ctx, kafkameta.Request())
 			errs[i] = err
 			if err == nil {
 				responses[i] = resp.(*kmsg.MetadataResponse)

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"walrelay/internal/conn/kafkameta"
 	"walrelay/sink"
 )
 
@@ -106,15 +107,8 @@ func (c *cluster) describe(ctx context.Context, names []string) ([]kmsg.Metadata
 	ctx, done := context.WithTimeout(ctx, requestTimeout)
 	defer done()
 
-	req := kmsg.NewPtrMetadataRequest()
-	req.AllowAutoTopicCreation = false
+	req := kafkameta.Request(names...)
 	req.IncludeTopicAuthorizedOperations = true
-
-	for _, name := range names {
-		t := kmsg.NewMetadataRequestTopic()
-		t.Topic = kmsg.StringPtr(name)
-		req.Topics = append(req.Topics, t)
-	}
 
 	resp, err := req.RequestWith(ctx, c.client)
 	if err != nil {
