@@ -128,17 +128,40 @@ func TestReplacedClusterWarning(t *testing.T) {
 // kgo would send every other lookup to a bootstrap address.
 func TestHangingAddressIsLeftOutByEveryClient(t *testing.T) {
 	t.Parallel()
-	k := startFake(t)
-	hanging := func(c *Config) { c.Brokers = []string{silentAddress(t), k.brokers[0]} }
+	t.Run("plaintext", func(t *testing.T) {
+		t.Parallel()
+		checkHangingAddress(t, startFake(t), TLSConfig{})
+	})
+
+	t.Run("TLS", func(t *testing.T) { // the client then hangs in its dialer, and not in a request
+		t.Parallel()
+		secure := TLSConfig{Enabled: true}
+		k := startFake(t, kfake.ListenFn(func(network, address string) (net.Listener, error) {
+			listener, err := net.Listen(network, address)
+			if err == nil {
+				listener, secure.CAFile = withTLS(t, listener)
+			}
+			return listener, err
+		}))
+		checkHangingAddress(t, k, secure)
+	})
+}
+
+func checkHangingAddress(t *testing.T, k *kafka, secure TLSConfig) {
+	hanging := func(c *Config) {
+		c.Brokers = []string{silentAddress(t), k.brokers[0]}
+		c.TLS = secure
+	}
 
 	p := start(t, k, hanging)
-	p.deliver("a")
 	transactional := startExactlyOnce(t, k, hanging)
 	transactional.resume(t, "shard")
 	transactional.resume(t, "shard")
+	p.deliver("a")
 
 	for _, r := range []*running{p, transactional} {
 		eventually(t, "one bootstrap address", func() bool { return len(r.client.Load().SeedBrokers()) == 1 })
+		eventually(t, "a response", r.connectivity.connected)
 		if r.log.count("kafka unreachable") > 0 {
 			t.Error("the log reports an outage")
 		}
