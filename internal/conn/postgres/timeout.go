@@ -25,14 +25,14 @@ func UsedUpTime(err error, began time.Time) bool {
 	return timedOut && time.Since(began) > statementTimeout-tolerance
 }
 
-// shortSettings bound optional startup queries, for which a large table may have no index.
-const shortSettings = "SET LOCAL statement_timeout = 2000; SET LOCAL enable_seqscan = off; SET LOCAL jit = off"
+// ShortSettings bound optional queries, for which a large table may have no index.
+const ShortSettings = "SET LOCAL statement_timeout = 2000; SET LOCAL enable_seqscan = off; SET LOCAL jit = off"
 
 // WithShortTimeout runs f in a transaction with a short statement timeout; see IsTimeout. It
 // disables sequential scans, because stale statistics can make a large queue table look small.
 func WithShortTimeout(ctx context.Context, conn *pgx.Conn, f func(pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, shortSettings); err != nil {
+		if _, err := tx.Exec(ctx, ShortSettings); err != nil {
 			return err
 		}
 		return f(tx)
@@ -42,7 +42,7 @@ func WithShortTimeout(ctx context.Context, conn *pgx.Conn, f func(pgx.Tx) error)
 // Probe runs statements as WithShortTimeout does and rolls them back, in one round trip. It returns
 // the result of the first. setup is a SET LOCAL statement that precedes them.
 func Probe(ctx context.Context, conn *pgconn.PgConn, setup, sql string) (*pgconn.Result, error) {
-	begin := "BEGIN; " + shortSettings + "; " + setup + "; "
+	begin := "BEGIN; " + ShortSettings + "; " + setup + "; "
 	results, err := conn.Exec(ctx, begin+sql+"; ROLLBACK").ReadAll()
 	if err == nil {
 		return results[strings.Count(begin, ";")], nil

@@ -56,9 +56,6 @@ func (n Newest) AddedSince(before Newest) (rows int) {
 
 // ReadNewest examines the newest rows. It also has a time limit, because dead index entries can precede them.
 func (o *Outbox) ReadNewest(ctx context.Context, conn *pgx.Conn, info Info) (n Newest, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
 	notPending := fmt.Sprintf("(%s) IS NOT TRUE AND %s", info.Model.PendingSQL(""), cmp.Or(info.Definition.Filter, "true"))
 	if info.HasColumn(o.Columns.CreatedAt) {
 		notPending += fmt.Sprintf(" AND (%s < now() - make_interval(secs => %g)) IS NOT TRUE",
@@ -71,7 +68,7 @@ func (o *Outbox) ReadNewest(ctx context.Context, conn *pgx.Conn, info Info) (n N
 		newest = o.RecentRowsSQL(info, list, newestRows, newestPages)
 	}
 
-	result, err := postgres.Probe(ctx, conn.PgConn(), "SET LOCAL lock_timeout = 100", `/* walrelay:newest */
+	rows, err := postgres.QuerySimple(ctx, conn.PgConn(), `/* walrelay:newest */ `+postgres.ShortSettings+`; SET LOCAL lock_timeout = 100;
 SELECT json_build_object('NotPending', json_object_agg(id, xid::text::bigint) FILTER (WHERE not_pending AND id IS NOT NULL),
                          'NextXID', pg_snapshot_xmax(pg_current_snapshot())::xid::text::bigint, 'ZeroTime', bool_or(zero_time),
                          'Inserts', (SELECT sum(pg_stat_get_tuples_inserted(part)) FROM unnest(`+TreeSQL(fmt.Sprintf("%d::oid", info.TableOID))+`) part))
@@ -80,6 +77,6 @@ FROM (`+newest+`) t (id, xid, not_pending, zero_time)`)
 		return n, fmt.Errorf("read the newest rows of %s: %w", o.Table, err)
 	}
 
-	err = json.Unmarshal(result.Rows[0][0], &n)
+	err = json.Unmarshal([]byte(rows[0][0]), &n)
 	return n, err
 }

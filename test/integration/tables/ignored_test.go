@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgproto3"
+
 	"walrelay/checkpoint"
 	"walrelay/internal/store/table"
 	"walrelay/test/harness/logcheck"
@@ -175,8 +177,10 @@ func TestSearchOfTheNewestRowsReadsFewPages(t *testing.T) {
 
 			var newest table.Newest
 			var pages int
+			var sent strings.Builder
 			fixture.Await(t, "the pages are counted", func() bool { // a backend resets these counts when it reports them
 				conn := f.DB.Connect(t)
+				conn.PgConn().Frontend().Trace(&sent, pgproto3.TracerOptions{})
 				newest, err = o.ReadNewest(t.Context(), conn, info)
 				fetched := "SELECT sum(pg_stat_get_xact_blocks_fetched(part)) FROM unnest(" + table.TreeSQL("$1::oid") + ") part"
 				err = errors.Join(err, conn.QueryRow(t.Context(), fetched, info.TableOID).Scan(&pages))
@@ -184,6 +188,9 @@ func TestSearchOfTheNewestRowsReadsFewPages(t *testing.T) {
 			})
 			if err != nil || len(newest.NotPending) != 2 || !newest.ZeroTime || pages > 40 {
 				t.Errorf("found %+v, after reading %d of more than 500 pages: %v", newest, pages, err)
+			}
+			if strings.Contains(sent.String(), "ROLLBACK") {
+				t.Error("the search rolls back, which monitoring counts as a failed transaction")
 			}
 		})
 	}
