@@ -154,7 +154,7 @@ func TestPartitionsThatRetentionDrops(t *testing.T) {
 // The rows at the boundary of two batches can share an id, because the primary key includes created_at.
 func TestScanMissesNoRowBetweenBatches(t *testing.T) {
 	d := newDaily(t)
-	d.db.Exec(t, "ALTER TABLE "+d.old.Table.SQL()+" RESET (fillfactor); "+d.insertSQL(scanBatch+2, "SENT"))
+	d.db.Exec(t, d.insertSQL(scanBatch+2, "SENT"))
 	l, day := d.prepare(t)
 	scan := func() scanResult {
 		found, err := d.partitions.scanByID(t.Context(), d.conn, day)

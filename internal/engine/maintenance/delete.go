@@ -21,6 +21,7 @@ type rowConditions struct {
 	published string
 	recent    string // published or discarded within the retention period
 	expired   string // published before the retention period
+	hasStatus bool   // a row can be neither pending nor published
 	integerID bool   // ids are integers, so their order approximates age
 	info      table.Info
 }
@@ -54,6 +55,7 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 		r.published += " AND " + state
 		r.expired += " AND " + state
 	}
+	r.hasStatus = o.Pending != "" || state != ""
 
 	if server.Model.SkipsZeroTime() { // such a row was never sent, and an operator can still make it pending
 		sent := " AND (" + server.Model.ZeroTimeSQL() + ") IS NOT TRUE"

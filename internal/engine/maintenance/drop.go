@@ -96,10 +96,9 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 		return false, nil
 	}
 
-	// Each attempt needs a new scan, because the transaction that blocked the last one may have changed rows.
-	// That scan would be wasted while the lock is still unavailable.
-	if postgres.IsLockTimeout(p.dropping.last) {
-		if err := awaitLock(ctx, conn, p.lockedTablesSQL(l, day), "ACCESS EXCLUSIVE"); err != nil {
+	// After a timeout, wait for the open transactions. A scan would miss their rows, and be wasted while they hold the lock.
+	if p.dropping.last != nil {
+		if err := p.awaitLock(ctx, conn, l, day); err != nil {
 			return false, err
 		}
 	}
@@ -135,8 +134,8 @@ func (p *partitions) logUnpublished(day partition) {
 // the first. If it has already inserted, the lock waits for its commit and the check sees the row.
 // If it inserts later, its row goes to the DEFAULT partition.
 //
-// There is no time to read a large partition again, so the second check uses indexes. It finds the pending
-// rows, and those of scanResult.recheck that are neither pending nor published, such as a draft.
+// There is no time to read a large partition again, so the second check finds the pending rows by their index.
+// Only among the rows of scanResult.recheck does it look for one that is neither pending nor published, such as a draft.
 //
 // A row that is published between the two checks is dropped early, but it is on Kafka.
 func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, day partition, recheck string) (removed bool, err error) {
@@ -149,6 +148,14 @@ func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, 
 
 	err = postgres.Prepared(ctx, conn, "/* walrelay:dropped */ SELECT NOT EXISTS (SELECT FROM pg_class WHERE oid = $1)", day.oid).Scan(&removed)
 	return removed, err
+}
+
+// awaitLock takes the locks of a drop, and releases them at once.
+func (p *partitions) awaitLock(ctx context.Context, conn *pgx.Conn, l *layout, day partition) error {
+	_, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf(
+		"/* walrelay:await-lock */ SET LOCAL lock_timeout = '%s'; SET LOCAL statement_timeout = '%s'; LOCK TABLE %s IN ACCESS EXCLUSIVE MODE",
+		lockWait, lockTimeout, p.lockedTablesSQL(l, day)))
+	return err
 }
 
 // lockedTablesSQL lists the tables that a drop locks. The parent comes first, as in other statements, to avoid deadlocks.

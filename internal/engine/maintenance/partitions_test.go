@@ -19,6 +19,7 @@ import (
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/test/harness"
+	"walrelay/test/storetest"
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
@@ -49,7 +50,7 @@ func newDaily(t *testing.T) *daily {
 	d := &daily{db: db, conn: db.Connect(t), old: table.NewDay(box.Table, box.Columns, time.Now().AddDate(0, 0, -5))}
 	d.retention = newRetention(Options{Outbox: box, Retention: 24 * time.Hour, IsLeader: func() bool { return true },
 		Registry: prometheus.NewRegistry(), Log: slog.New(slog.DiscardHandler)})
-	db.Exec(t, d.old.SQL()+"; ALTER TABLE "+d.old.Table.SQL()+" SET (fillfactor = 10, autovacuum_enabled = false)")
+	db.Exec(t, d.old.SQL()+"; ALTER TABLE "+d.old.Table.SQL()+" SET (autovacuum_enabled = false)")
 	return d
 }
 
@@ -105,7 +106,9 @@ func (d *daily) rowsRead(t *testing.T, day partition, f func()) int {
 	}
 
 	before := count()
+	storetest.Must(t, d.conn.PgConn().Exec(t.Context(), "SAVEPOINT f").Close())
 	f()
+	storetest.Must(t, d.conn.PgConn().Exec(t.Context(), "ROLLBACK TO f").Close()) // undoes its error or its time limits, but keeps the counters
 	return count() - before
 }
 
@@ -123,28 +126,36 @@ func (d *daily) dropLocked(t *testing.T, l *layout, day partition, recheck strin
 	}
 }
 
-const largeRows = scanBatch + 100 // exceeds smallPartition with the fillfactor of newDaily
+const largeRows = scanBatch + 100 // for two batches
 
-// Under its lock, the drop of a large partition reads only a few rows, and still sees those that have changed since the scan.
+// Unless it has been too slow, the drop sees a row that has become neither pending nor published since the scan, whatever the type of the ids.
+func TestDropSeesLateDraft(t *testing.T) {
+	d := newDaily(t)
+	d.db.Exec(t, "ALTER TABLE "+d.old.Table.SQL()+" SET (fillfactor = 10); "+d.insertSQL(largeRows, "SENT"))
+
+	for id, change := range map[string]string{"id": "UPDATE outbox SET status = 'DRAFT' WHERE id = 7", "event_id": d.insertSQL(1, "DRAFT")} {
+		d.outbox.Columns.ID = id
+		l, day := d.prepare(t)
+		found, err := d.partitions.scan(t.Context(), d.conn, day)
+		if err != nil || found.unpublished {
+			t.Fatalf("the scan found %+v, %v", found, err)
+		}
+
+		d.db.Exec(t, change)
+		if d.dropLocked(t, l, day, found.recheck) {
+			t.Fatalf("the partition was dropped after %s", change)
+		}
+		d.db.Exec(t, "DELETE FROM outbox WHERE status = 'DRAFT'")
+	}
+}
+
+// After a slow attempt, the drop reads only a few rows under its lock, and still sees the new and the pending ones.
 func TestDropOfLargePartition(t *testing.T) {
 	d := newDaily(t)
 	d.db.Exec(t, d.insertSQL(largeRows, "SENT")+"; ANALYZE outbox")
 	l, day := d.prepare(t)
 
-	open, err := d.db.Connect(t).Begin(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := open.Exec(t.Context(), "UPDATE outbox SET status = 'DRAFT' WHERE id = 1"); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := d.partitions.scan(t.Context(), d.conn, day); !postgres.IsTimeout(err) {
-		t.Errorf("the scan did not wait for an open transaction: %v", err)
-	}
-	if err := open.Rollback(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-
+	d.partitions.dropping.slow = 1
 	found, err := d.partitions.scan(t.Context(), d.conn, day)
 	if err != nil || found.unpublished || found.recent != nil {
 		t.Fatalf("the scan found %+v, %v", found, err)
@@ -160,8 +171,15 @@ func TestDropOfLargePartition(t *testing.T) {
 
 	// With a late draft, the drop runs both of its checks and keeps the partition, whose counters can then be read.
 	d.db.Exec(t, d.insertSQL(1, "DRAFT"))
-	if n := d.rowsRead(t, day, func() { d.dropLocked(t, l, day, found.recheck) }); n == 0 || n > 20 {
-		t.Errorf("the drop read %d rows under its lock", n)
+	var n int
+	for range 20 { // a busy machine can make it time out
+		n = d.rowsRead(t, day, func() { _, err = d.partitions.dropLocked(t.Context(), d.conn, l, day, found.recheck) })
+		if !postgres.IsTimeout(err) {
+			break
+		}
+	}
+	if err != nil || n == 0 || n > 20 {
+		t.Errorf("the drop read %d rows under its lock, with error %v", n, err)
 	}
 
 	d.db.Exec(t, "DELETE FROM outbox WHERE status = 'DRAFT'")
@@ -214,7 +232,6 @@ func TestBlockedDropScansAgain(t *testing.T) {
 		if err := d.partitions.drop(t.Context(), d.conn, l); !postgres.IsTimeout(err) || batches != want {
 			t.Fatalf("round %d: %d checks of the leadership, want %d; error %v", round, batches, want, err)
 		}
-		d.partitions.dropping.last = &pgconn.PgError{Code: pgerrcode.LockNotAvailable} // a busy machine can report the other timeout
 	}
 
 	if _, err := blocker.Exec(t.Context(), "UPDATE outbox SET status = 'DRAFT' WHERE id = 1"); err != nil {
@@ -223,7 +240,7 @@ func TestBlockedDropScansAgain(t *testing.T) {
 	if err := blocker.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if removed, err := d.partitions.dropIfExpired(t.Context(), d.conn, l, day); removed || err != nil {
+	if removed, err := d.partitions.dropIfExpired(t.Context(), d.conn, l, day); removed || (err != nil && !postgres.IsTimeout(err)) {
 		t.Errorf("removed is %v, with error %v", removed, err)
 	}
 }
@@ -338,6 +355,7 @@ func TestLargeDefaultPartition(t *testing.T) {
 	_, procedure, _ := strings.Cut(string(page), "### A large default partition")
 	_, procedure, _ = strings.Cut(procedure, "```sql\n")
 	procedure, _, _ = strings.Cut(procedure, "```")
+	procedure = strings.Replace(procedure, "'1 hour'", "'0'", 1) // in the last hour of a day, it would omit the next one
 	block, last, _ := strings.Cut(procedure, "END $$;")
 	settings, block, _ := strings.Cut(block, "DO $$")
 

@@ -11,10 +11,7 @@ import (
 	"walrelay/internal/conn/postgres"
 )
 
-const (
-	smallPartition = 8 << 20 // bytes that a drop can read again while it holds the lock
-	scanBatch      = 20_000  // rows per statement
-)
+const scanBatch = 20_000 // rows per statement
 
 // scanResult is what the full check of a partition has found. The check stops at the first rows that must stay.
 type scanResult struct {
@@ -27,35 +24,18 @@ type scanResult struct {
 }
 
 // scan checks every row of a partition, without locking the outbox.
-func (p *partitions) scan(ctx context.Context, conn *pgx.Conn, day partition) (scanResult, error) {
-	var size int64
-	if err := postgres.Prepared(ctx, conn, "/* walrelay:size */ SELECT pg_relation_size($1::oid)", day.oid).Scan(&size); err != nil {
-		return scanResult{}, err
-	}
-	if size <= smallPartition {
-		return p.scanAtOnce(ctx, conn, day, "true")
-	}
+func (p *partitions) scan(ctx context.Context, conn *pgx.Conn, day partition) (s scanResult, err error) {
 	if p.rows.integerID && p.rows.info.Layout.OrderedIDs {
-		return p.scanByID(ctx, conn, day)
+		s, err = p.scanByID(ctx, conn, day)
+	} else {
+		s, err = p.scanAtOnce(ctx, conn, day)
 	}
 
-	if err := awaitWriters(ctx, conn, day); err != nil {
-		return scanResult{}, err
+	// No index finds a row that has got a third status during the scan, so the drop reads all rows unless that has proved too slow.
+	if p.rows.hasStatus && p.dropping.slow == 0 {
+		s.recheck = "true"
 	}
-	return p.scanAtOnce(ctx, conn, day, "false") // only the index on pending rows finds later inserts
-}
-
-// awaitWriters waits for the transactions that have written to a partition, because a scan would miss their
-// rows. Its lock does not affect the inserts into other partitions.
-func awaitWriters(ctx context.Context, conn *pgx.Conn, day partition) error {
-	return awaitLock(ctx, conn, "ONLY "+day.table.SQL(), "SHARE")
-}
-
-// awaitLock locks tables and releases them at once.
-func awaitLock(ctx context.Context, conn *pgx.Conn, tables, mode string) error {
-	_, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf(
-		"/* walrelay:await-lock */ SET LOCAL lock_timeout = '%s'; SET LOCAL statement_timeout = '%s'; LOCK TABLE %s IN %s MODE", lockWait, lockTimeout, tables, mode))
-	return err
+	return s, err
 }
 
 // findingsSQL returns the aggregates for unpublished and recent of a scanResult.
@@ -64,8 +44,8 @@ func (p *partitions) findingsSQL() string {
 		p.rows.published, postgres.Ident(p.outbox.Columns.PublishedAt), p.rows.recent)
 }
 
-func (p *partitions) scanAtOnce(ctx context.Context, conn *pgx.Conn, day partition, recheck string) (scanResult, error) {
-	s := scanResult{recheck: recheck}
+func (p *partitions) scanAtOnce(ctx context.Context, conn *pgx.Conn, day partition) (scanResult, error) {
+	s := scanResult{recheck: "false"} // only the index on pending rows finds later inserts
 	sql := fmt.Sprintf("/* walrelay:scan */ SELECT %s FROM %s o", p.findingsSQL(), day.table.SQL())
 	err := postgres.Prepared(ctx, conn, sql).Scan(&s.unpublished, &s.recent)
 	return s, err
@@ -82,10 +62,6 @@ func (p *partitions) scanByID(ctx context.Context, conn *pgx.Conn, day partition
 	}
 
 	s.recheck = fmt.Sprintf("%s > %d", id, highest)
-	if err := awaitWriters(ctx, conn, day); err != nil {
-		return s, err
-	}
-
 	sql := fmt.Sprintf(`/* walrelay:scan */ SELECT %[1]s, coalesce(max(%[2]s), $2::bigint)
 FROM (SELECT * FROM %[3]s o WHERE %[2]s >= $1::bigint ORDER BY %[2]s FETCH FIRST %[4]d ROWS WITH TIES) o`, p.findingsSQL(), id, day.table.SQL(), scanBatch)
 	for from := int64(math.MinInt64); p.isLeader(); {
