@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
@@ -124,8 +125,8 @@ func (o *Outbox) CheckLostCondition(ctx context.Context, conn *pgx.Conn, info In
 	excluded := fmt.Sprintf("(%s) IS NOT TRUE", then.Model.PendingSQL(""))
 	err := postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:lost-condition */ SELECT EXISTS (SELECT FROM %s WHERE %s AND %s)",
 		o.Table.SQL(), o.PendingSQL(info), excluded)).Scan(&found)
-	if err != nil {
-		return fmt.Errorf("look for rows that are pending because OUTBOX_PENDING is unset (RELAY_EXISTING_ROWS=publish omits this check): %w", err)
+	if err != nil && !postgres.HasCode(err, pgerrcode.QueryCanceled) { // in a large table, it could time out at every start
+		return fmt.Errorf("look for rows that are pending because OUTBOX_PENDING is unset: %w", err)
 	}
 	if !found {
 		return nil

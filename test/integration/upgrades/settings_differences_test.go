@@ -136,6 +136,22 @@ func TestLostPendingCondition(t *testing.T) {
 	in.await("0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
 }
 
+// In a large table without a suitable index, the search for such rows can time out at every start.
+func TestLostConditionCheckThatTimesOutOnlyWarns(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling OUTBOX_PENDING=status=NEW,published_at")
+	in.DB.Exec(t, "CREATE EXTENSION citext; ALTER TABLE outbox ADD status citext DEFAULT 'NEW'")
+	in.start().Stop(t)
+
+	in.write()
+	in.DB.Exec(t, `CREATE OR REPLACE FUNCTION citext_eq(citext, citext) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RAISE query_canceled; END'`)
+	in.set("OUTBOX_PENDING=")
+	relay := in.start()
+	in.awaitEvents()
+	relay.Stop(t)
+	fixture.Contains(t, relay.Log(), "OUTBOX_PENDING is published_at instead of status=NEW,published_at")
+}
+
 // Rows outside the row filter may wait for another publisher, and retention would delete them once they are marked.
 func TestSkippingAfterALostConditionKeepsTheRowFilter(t *testing.T) {
 	t.Parallel()
