@@ -153,9 +153,9 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 		}
 	}
 
-	for _, name := range o.ExtraColumns {
+	for i, name := range o.ExtraColumns {
 		if at, _ := decoder.Locate(info.Columns, name); at < 0 {
-			if err := o.MissingColumn(name); err != nil {
+			if err := o.MissingColumn(name); err != nil && !slices.Contains(o.ExtraColumns[:i], name) {
 				problems = append(problems, &postgres.FatalError{Reason: fmt.Sprintf("table %s: %v", o.Table, err)})
 			}
 			name = decoder.None
