@@ -32,16 +32,17 @@ func (d *database) checkLastSettings(ctx context.Context) {
 	}
 }
 
-// checkService warns if a running leader of any shard has other settings. checkCluster adds the Kafka cluster.
+// checkService warns if a running leader of any shard has other settings. It leaves the Kafka cluster to checkCluster.
 func (d *database) checkService(ctx context.Context) {
 	t := state.For(&d.outbox)
-	all, _ := t.ReadAllSettings(ctx, d.conn, d.server)               // checkSupportTables reports an unusable walrelay_state
-	holders, _ := leader.ReadHolders(ctx, d.conn, d.server.TableOID) // after an error, no leader is known
+	all, _ := t.ReadAllSettings(ctx, d.conn, d.server) // checkSupportTables reports an unusable walrelay_state
+	shards := shard.All(len(all))
+	holders, err := leader.ReadHolders(ctx, d.conn, d.server.TableOID)
 
-	compare := func(check, cluster string) {
+	compare := func(check, cluster string, matters func(state.Differences) bool) {
 		for i, last := range all {
-			differences := t.Compare(last, d.server, cluster)
-			if holders.Shards[shard.All(len(all))[i]] && len(differences) > 0 && (check == "service" || differences.Has(state.ClusterVariable)) {
+			mayBeRunning := err != nil || holders.Shards[shards[i]]
+			if differences := t.Compare(last, d.server, cluster); mayBeRunning && matters(differences) {
 				warning, remedy := t.AdviseStandby(differences)
 				d.warn(check, warning, do("%s", remedy))
 				return
@@ -49,8 +50,10 @@ func (d *database) checkService(ctx context.Context) {
 		}
 	}
 
-	compare("service", "")
-	d.checkCluster = func(id string) { compare("cluster", id) }
+	compare("service", "", func(found state.Differences) bool { return len(found) > 0 })
+	d.checkCluster = func(id string) {
+		compare("cluster", id, func(found state.Differences) bool { return found.Has(state.ClusterVariable) })
+	}
 }
 
 // checkPause warns if the relay would wait for walrelay resume.
