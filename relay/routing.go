@@ -93,7 +93,7 @@ func (s *sources) storeRouting(ctx context.Context) {
 
 // leaderCheck is a standby's comparison of its settings with those of the running leader.
 type leaderCheck struct {
-	confirmed atomic.Pointer[state.Differences] // nil if there are none
+	confirmed atomic.Pointer[state.Differences] // nil before the first comparison
 
 	// Only the goroutine that calls checkFitness uses these.
 	last        state.Differences
@@ -106,11 +106,7 @@ type leaderCheck struct {
 func (c *leaderCheck) observe(d state.Differences) (confirmed bool) {
 	c.unconfirmed = len(d) > 0 && d.String() != c.last.String()
 	c.last = d
-
-	switch {
-	case len(d) == 0:
-		c.confirmed.Store(nil)
-	case !c.unconfirmed:
+	if !c.unconfirmed {
 		c.confirmed.Store(&d)
 	}
 	return len(d) > 0 && !c.unconfirmed

@@ -28,7 +28,7 @@ func TestDifferenceFromTheLeaderNeedsTwoObservations(t *testing.T) {
 
 		warns := c.observe(d)
 		shown := ""
-		if confirmed := c.confirmed.Load(); confirmed != nil {
+		if confirmed := c.confirmed.Load(); confirmed != nil && len(*confirmed) > 0 {
 			shown = (*confirmed)[0].Stored
 		}
 		if warns != step.warns || c.unconfirmed != step.rechecks || shown != step.shown {
