@@ -24,7 +24,7 @@ import (
 	"walrelay/sink"
 )
 
-// adviceTimeout limits the wait for each server if the answer serves only a message.
+// adviceTimeout limits the wait for Kafka if the answer serves only a message.
 const adviceTimeout = 3 * time.Second
 
 // topicVariables only choose a row's topic.
@@ -38,14 +38,11 @@ func warnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Confi
 		return ""
 	}
 
-	reading, done := context.WithTimeout(ctx, adviceTimeout)
-	defer done()
-
 	var leaders []state.Settings
 	var info table.Info
-	_ = outbox.WithConn(reading, func(conn *pgx.Conn, described table.Info) (err error) { // the command reports the errors that concern it
+	_ = outbox.WithConn(ctx, func(conn *pgx.Conn, described table.Info) (err error) { // the command reports the errors that concern it
 		info = described
-		leaders, err = state.For(outbox).ReadAllSettings(reading, conn, info)
+		leaders, err = state.For(outbox).ReadAllSettings(ctx, conn, info)
 		return err
 	})
 

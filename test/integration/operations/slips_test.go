@@ -1,9 +1,13 @@
 package operations
 
 import (
+	"fmt"
+	"net/url"
 	"strings"
 	"testing"
+	"time"
 
+	"walrelay/test/harness"
 	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )
@@ -43,6 +47,52 @@ func TestCommandsNameALostVariable(t *testing.T) {
 	fixture.Contains(t, f.Walrelay(t, 0, "reshard", "1", "--from-table"), "ROUTER_TOPIC is events instead of {service}.{aggregate}")
 }
 
+// A suspended database needs seconds to accept a connection.
+func TestCommandsWaitForTheStoredSettings(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("ROUTER_TOPIC", "{service}.{aggregate}"))
+	publishTwoTopics(t, f)
+
+	address, err := url.Parse(f.DB.URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := harness.NewProxy(t)
+	proxy.To(address.Host)
+	proxy.Pause()
+	address.Host = proxy.Addr()
+
+	f.Setenv("DATABASE_URL", address.String())
+	f.Setenv("ROUTER_TOPIC", "")
+	command := fixture.Command(t, f.Environ(), "replay", "--all", "--dry-run")
+	fixture.Await(t, "the command connects", func() bool { return proxy.Connections() > 0 })
+	time.Sleep(3500 * time.Millisecond) // longer than the command waits for Kafka
+	proxy.Resume()
+
+	command.Code(t)
+	fixture.Contains(t, command.Log(), otherSettings)
+}
+
+func TestDoctorComparesTheSettingsIfItCannotReadTheLocks(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	publishTwoTopics(t, f)
+	f.UseRelayRole(t)
+	f.DB.Exec(t, "REVOKE SELECT ON pg_locks FROM PUBLIC")
+	logcheck.Absent(t, fmt.Sprint(f.Doctor(t)), "has other settings")
+
+	f.Setenv("ROUTER_SERVICE", "billing")
+	fixture.Contains(t, fmt.Sprint(f.Doctor(t)), "ROUTER_SERVICE is billing instead of "+f.Service)
+}
+
+func TestReplayReportsAMissingColumnOnce(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("ROUTER_TOPIC", "{region}"))
+	if out := replay(t, f, 1, "--all", "--topic", "copy"); strings.Count(out, "which the table does not have") != 1 {
+		t.Errorf("want one error:\n%s", out)
+	}
+}
+
 func TestReplayShowsTheUsualTopics(t *testing.T) {
 	t.Parallel()
 	for _, format := range []string{"native", "debezium"} {
@@ -66,7 +116,11 @@ func TestPauseChecksTheTopicsName(t *testing.T) {
 		fixture.Contains(t, f.Walrelay(t, 2, "pause", "--topic", name), "write the full name of a topic")
 	}
 
-	out := f.Walrelay(t, 0, "pause", "--topic", f.Service+".order", "--topic", f.Service+".odrer")
+	var out string
+	fixture.Await(t, "Kafka responds promptly", func() bool {
+		out = f.Walrelay(t, 0, "pause", "--topic", f.Service+".order", "--topic", f.Service+".odrer")
+		return strings.Contains(out, "Kafka has no topic")
+	})
 	if n := strings.Count(out, "Kafka has no topic"); n != 1 || !strings.Contains(out, "no topic "+f.Service+".odrer") {
 		t.Errorf("want a note on the typo only:\n%s", out)
 	}
