@@ -2,7 +2,9 @@ package audit
 
 import (
 	"fmt"
+	"net"
 	"testing"
+	"time"
 
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/test/harness"
@@ -36,4 +38,16 @@ func TestCancelledEventIsFoundOnKafka(t *testing.T) {
 	down.Refuse()
 	f.Setenv("KAFKA_BROKERS", down.Addr())
 	fixture.Contains(t, fmt.Sprint(find(t, f, cancelled, audit.Excluded).Notes), "Kafka could not be searched")
+
+	hanging, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, and nothing reads them
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hanging.Close()
+	f.Setenv("KAFKA_BROKERS", hanging.Addr().String())
+	began := time.Now()
+	fixture.Contains(t, fmt.Sprint(find(t, f, cancelled, audit.Excluded).Notes), "Kafka could not be searched")
+	if waited := time.Since(began); waited >= 30*time.Second {
+		t.Errorf("the answer took %v, which is the timeout of an audit that needs Kafka", waited)
+	}
 }

@@ -258,6 +258,8 @@ func (f *finder) search(ctx context.Context, where string) error {
 // searchExcluded is search for a row that is neither pending nor published. It may have been pending when it was
 // inserted, which is all that a stream sees. The event is excluded unless its record is found.
 func (f *finder) searchExcluded(ctx context.Context, where string) {
+	f.audit.locateTimeout = dialTimeout // the answer must not wait for an outage to end
+	f.event.State = Excluded
 	before := f.event
 	err := f.search(ctx, where)
 	found := f.event
@@ -265,10 +267,8 @@ func (f *finder) searchExcluded(ctx context.Context, where string) {
 
 	switch {
 	case err != nil:
-		f.event.State = Excluded
 		f.note("Kafka could not be searched for its record: %v", err)
 	case len(found.Locations) == 0:
-		f.event.State = Excluded
 		f.note("no record of it was found on Kafka")
 	default: // even a mismatch, since the row has changed, and a replay would skip it
 		f.event.State = OnKafka

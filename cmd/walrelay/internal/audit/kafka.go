@@ -149,7 +149,7 @@ func explainDenial(err error) error {
 
 // locate finds the partitions, the offsets to read, and each topic's cleanup policy.
 func (c *consumer) locate(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.pass.audit.locateTimeout)
 	defer cancel()
 
 	since := c.pass.audit.o.Since.UnixMilli() - clockSkew
