@@ -111,8 +111,14 @@ func (s *Start) warnAfterFailover(timeline int32) {
 }
 
 // LastNote returns the last confirmed LSN that a relay without walrelay_state has noted in the WAL, or 0.
+// It decodes the same WAL as the stream, so it can crash the server too.
 func (s *Start) LastNote(ctx context.Context) (pglogrepl.LSN, error) {
-	return s.keeper.slots.LastNote(ctx, s.sql)
+	if err := s.keeper.crashError(); err != nil {
+		return 0, err
+	}
+	lsn, err := s.keeper.slots.LastNote(ctx, s.sql)
+	s.keeper.StreamEnded(s.confirmed, err)
+	return lsn, err
 }
 
 // SameInserts reports whether another publication delivers the same inserts from the slot, up to an LSN.

@@ -77,16 +77,14 @@ func (k *Keeper) StreamEnded(reached pglogrepl.LSN, err error) {
 
 // detectCrash runs at the start of a session.
 func (s *Start) detectCrash(ctx context.Context, timeline int32) {
-	c := &s.keeper.crashes
+	statsReset := ""
 	rows, err := postgres.QuerySimple(ctx, s.sql.PgConn(), "/* walrelay:stats-reset */ SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver")
-	if err != nil || len(rows) != 1 {
-		if c.broken {
-			s.log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
-		}
-		c.observeServer("", timeline)
-		return
+	if err == nil && len(rows) == 1 {
+		statsReset = rows[0][0]
+	} else if s.keeper.crashes.broken {
+		s.log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
 	}
-	c.observeServer(rows[0][0], timeline)
+	s.keeper.crashes.observeServer(statsReset, timeline)
 }
 
 // CheckCrashes returns a *postgres.ModeError if the stream must still wait after repeated crashes. It is for a relay that polls.

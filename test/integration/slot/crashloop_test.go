@@ -72,6 +72,53 @@ func TestRelayThatCannotPollWaitsAfterCrashes(t *testing.T) {
 	awaitMode(t, r, "wal")
 }
 
+// Without walrelay_state, a session first decodes the WAL to find its position, so the crashes end no stream.
+func TestSearchForThePositionDoesNotCrashTheServerAgain(t *testing.T) {
+	t.Parallel()
+	harness.Only(t, harness.Long)
+	server := harness.Fresh(t, harness.NoSync(), harness.Setting("max_prepared_transactions", "1"))
+	f := auto(t, fixture.On(server), fixture.Set("RELAY_DELIVERY", "exactly-once"))
+	f.DB.Exec(t, "REVOKE ALL ON walrelay_state FROM "+f.UseRelayRole(t))
+	crash := func() {
+		if err := server.Control().Restart(t.Context(), localdev.Immediate); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	first := streaming(t, f)
+	name := f.DB.Text(t, "SELECT slot_name FROM pg_replication_slots")
+	f.DB.Exec(t, fmt.Sprintf("SELECT pg_copy_logical_replication_slot('%s', 'earlier')", name))
+	for n := range 3 {
+		f.DB.Exec(t, insert(n))
+		f.Confirmed(t)
+	}
+	f.DB.StallWalsendersDurably(t)
+	first.Stop(t)
+
+	// A crash moves the slot back, unless PostgreSQL has just saved it.
+	crash()
+	f.DB.Exec(t, fmt.Sprintf("SELECT pg_drop_replication_slot('%[1]s'), pg_copy_logical_replication_slot('earlier', '%[1]s')", name))
+
+	r := f.Relay(t)
+	waits := func() bool { return strings.Contains(r.Log(), crashReason) }
+	decodes := func() bool {
+		return f.DB.Text(t, "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE '%last-note%'") != "0"
+	}
+	for range 3 {
+		fixture.Await(t, "the relay decodes the WAL", decodes)
+		crash()
+	}
+
+	fixture.Await(t, "the relay waits or decodes", func() bool { return waits() || decodes() })
+	sessions := r.Reconnects(t)
+	fixture.Await(t, "another session has ended", func() bool {
+		if decodes() {
+			t.Fatal("the relay decodes the WAL after three crashes")
+		}
+		return r.Reconnects(t) > sessions
+	})
+}
+
 func TestRelayStreamsIfItCannotCheckForACrash(t *testing.T) {
 	t.Parallel()
 	f := auto(t)
