@@ -44,8 +44,6 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	switch {
 	case err == nil:
 		return exitOK
-	case errors.Is(err, errReported):
-		return exitFailure
 	case errors.As(err, new(config.Problems)), errors.As(err, new(*usageError)):
 		return exitConfig
 	}
