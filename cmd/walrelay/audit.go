@@ -126,7 +126,10 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 	ctx, stop := stopOnSignals(cmd.Context(), o.Log, func() {})
 	defer stop()
 
-	warning := warnOfAuditSettings(ctx, o.Line, o, cfg)
+	warning, err := warnOfAuditSettings(ctx, o.Line, o, cfg)
+	if err != nil {
+		return err
+	}
 	if eventID != "" {
 		return auditEvent(ctx, cmd.OutOrStdout(), audit.EventOptions{Options: withSettings(o, cfg), EventID: eventID}, cfg, output.json)
 	}
@@ -152,7 +155,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 	return errors.Join(err, exitStatus(output.passes(report)))
 }
 
-func warnOfAuditSettings(ctx context.Context, stderr io.Writer, o audit.Options, cfg config.Config) string {
+func warnOfAuditSettings(ctx context.Context, stderr io.Writer, o audit.Options, cfg config.Config) (string, error) {
 	var unneeded []string
 	if o.IgnoreValues {
 		unneeded = []string{"ROUTER_SCHEMA_REGISTRY_URL"}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -32,19 +34,24 @@ var topicVariables = []string{"ROUTER_TOPIC", "ROUTER_TOPIC_MAP", "ROUTER_TOPIC_
 
 // warnOfOtherSettings compares a command's settings with those of the last leader, and returns the warning that it has
 // written, or "". It ignores a variable that the command does not need, unless the operator has set it.
-func warnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Config, advice string, unneeded ...string) string {
+//
+// It fails only if the database does not respond, for which the command would wait again. The command reports other errors itself.
+func warnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Config, advice string, unneeded ...string) (string, error) {
 	outbox, _, err := setup.Routed(cfg.Setup().ForReading())
 	if err != nil {
-		return ""
+		return "", nil
 	}
 
 	var leaders []state.Settings
 	var info table.Info
-	_ = outbox.WithConn(ctx, func(conn *pgx.Conn, described table.Info) (err error) { // the command reports the errors that concern it
+	err = outbox.WithConn(ctx, func(conn *pgx.Conn, described table.Info) (err error) {
 		info = described
 		leaders, err = state.For(outbox).ReadAllSettings(ctx, conn, info)
 		return err
 	})
+	if pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded) {
+		return "", err
+	}
 
 	var cluster string
 	if slices.ContainsFunc(leaders, func(s state.Settings) bool { return s.Routing.Cluster != "" }) {
@@ -58,10 +65,10 @@ func warnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Confi
 		if len(differences) > 0 {
 			warning := printer.Escape(fmt.Sprintf("this command has other settings than the last relay of table %s: %s. %s", outbox.Table, differences, advice))
 			fmt.Fprintln(stderr, "warning:", warning)
-			return warning
+			return warning, nil
 		}
 	}
-	return ""
+	return "", nil
 }
 
 // fetchMetadata describes the cluster and some topics, without creating them. It returns nil unless Kafka responds promptly.

@@ -38,7 +38,9 @@ func auditFleet(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 			return err
 		}
 
-		warnOfAuditSettings(ctx, line, o, all.Tables[0].Config) // the tables share their settings
+		if _, err := warnOfAuditSettings(ctx, line, o, all.Tables[0].Config); err != nil { // the tables share their settings
+			return err
+		}
 
 		var summary auditSummary
 		passed := true

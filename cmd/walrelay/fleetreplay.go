@@ -24,7 +24,9 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 		open := func(p config.Pipeline) (*replay.Replay, error) {
 			return replay.New(f.options(p.Config, log.With("pipeline", p.Name), replay.NewLine(io.Discard, false)))
 		}
-		f.warnOfSettings(ctx, line, all.Tables[0].Config) // the tables share their settings
+		if _, err := f.warnOfSettings(ctx, line, all.Tables[0].Config); err != nil { // the tables share their settings
+			return err
+		}
 
 		total := &replay.Survey{Topics: make(map[string]int64)}
 		tables := 0

@@ -206,7 +206,11 @@ func (f *replayFlags) options(cfg config.Config, log *slog.Logger, line *replay.
 
 func (f *replayFlags) replay(ctx context.Context, cmd *cobra.Command, cfg config.Config, r *replay.Replay, log *slog.Logger, line *replay.Line) error {
 	stdout := cmd.OutOrStdout()
-	doubtful := f.warnOfSettings(ctx, line, cfg)
+	doubtful, err := f.warnOfSettings(ctx, line, cfg)
+	if err != nil {
+		return err
+	}
+
 	survey, err := r.Survey(ctx)
 	line.Clear()
 	if err == nil {

@@ -14,12 +14,13 @@ import (
 )
 
 // warnOfSettings reports whether it has warned that the replay has other settings than the relay.
-func (f *replayFlags) warnOfSettings(ctx context.Context, stderr io.Writer, cfg config.Config) bool {
+func (f *replayFlags) warnOfSettings(ctx context.Context, stderr io.Writer, cfg config.Config) (bool, error) {
 	var unneeded []string
 	if f.topic != "" {
 		unneeded = topicVariables
 	}
-	return warnOfOtherSettings(ctx, stderr, cfg, "Unless that is intended, use the relay's environment.", unneeded...) != ""
+	warning, err := warnOfOtherSettings(ctx, stderr, cfg, "Unless that is intended, use the relay's environment.", unneeded...)
+	return warning != "", err
 }
 
 // warnOfMixedTopics reports whether it has warned that --topic may have been taken for a filter, which it is in other commands.

@@ -62,7 +62,9 @@ With the current count, it only drops unused slots and creates or corrects the p
 			defer done()
 
 			unneeded := append([]string{"ROUTER_SERVICE", "ROUTER_KEY_CONVERTER", "ROUTER_SCHEMA_REGISTRY_URL", "KAFKA_PARTITIONER"}, topicVariables...)
-			warnOfOtherSettings(ctx, cmd.ErrOrStderr(), cfg, "Give the new relays the settings of the old ones.", unneeded...)
+			if _, err := warnOfOtherSettings(ctx, cmd.ErrOrStderr(), cfg, "Give the new relays the settings of the old ones.", unneeded...); err != nil {
+				return err
+			}
 
 			o := cfg.RelayOptions()
 			o.Log = newLogger(config.Log{}, cmd.ErrOrStderr())

@@ -77,7 +77,11 @@ func (r *slotRecovery) run() error {
 	o.Log = newLogger(cfg.Log, o.Line)
 	o.Program = table.Program(program(r.cmd.Context()))
 	limitAuditMemory(1)
-	warnOfOtherSettings(r.cmd.Context(), o.Line, cfg, "Unless that is intended, use the relay's environment, or published rows are taken for missing ones.")
+
+	const advice = "Unless that is intended, use the relay's environment, or published rows are taken for missing ones."
+	if _, err := warnOfOtherSettings(r.cmd.Context(), o.Line, cfg, advice); err != nil {
+		return err
+	}
 
 	for _, id := range shard.All(cfg.Relay.Shards) {
 		o.Shard = id
