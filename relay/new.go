@@ -144,6 +144,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
 	o.Registry.MustRegister(src.changes)
+	src.outbox.SkippedCheck = func(warning, remedy string) { logonce.Warn(o.Log, warning, warning, "remedy", remedy) }
 	src.fitness.problem.Store(&errUnverified)
 	src.active.Store(&activeMode{mode: WAL})
 

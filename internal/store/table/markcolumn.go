@@ -125,7 +125,14 @@ func (o *Outbox) CheckLostCondition(ctx context.Context, conn *pgx.Conn, info In
 	excluded := fmt.Sprintf("(%s) IS NOT TRUE", then.Model.PendingSQL(""))
 	err := postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:lost-condition */ SELECT EXISTS (SELECT FROM %s WHERE %s AND %s)",
 		o.Table.SQL(), o.PendingSQL(info), excluded)).Scan(&found)
-	if err != nil && !postgres.HasCode(err, pgerrcode.QueryCanceled) { // in a large table, it could time out at every start
+	if postgres.HasCode(err, pgerrcode.QueryCanceled) { // in a large table, it could time out at every start
+		if o.SkippedCheck != nil && ctx.Err() == nil {
+			o.SkippedCheck("the search for rows that are pending only because OUTBOX_PENDING is unset has timed out, so any such row will be published",
+				"unless that is intended, set OUTBOX_PENDING="+plain.Quote(previous)+" again")
+		}
+		return nil
+	}
+	if err != nil {
 		return fmt.Errorf("look for rows that are pending because OUTBOX_PENDING is unset: %w", err)
 	}
 	if !found {

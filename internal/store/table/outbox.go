@@ -52,6 +52,9 @@ type Outbox struct {
 	// DroppedMark is state.DroppedMark, or nil.
 	DroppedMark func(context.Context, *pgx.Conn, *Outbox, Info) string
 
+	// SkippedCheck reports a check that has timed out, and therefore refuses nothing. It may be nil.
+	SkippedCheck func(warning, remedy string)
+
 	Pending, Published string                    // OUTBOX_PENDING and OUTBOX_PUBLISHED
 	ExtraColumns       []string                  // columns that the router needs
 	MissingColumn      func(column string) error // the error for a missing extra column; nil if optional

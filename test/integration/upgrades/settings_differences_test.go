@@ -146,9 +146,13 @@ func TestLostConditionCheckThatTimesOutOnlyWarns(t *testing.T) {
 	in.write()
 	in.DB.Exec(t, `CREATE OR REPLACE FUNCTION citext_eq(citext, citext) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RAISE query_canceled; END'`)
 	in.set("OUTBOX_PENDING=")
+	const skipped = "the search for rows that are pending only because OUTBOX_PENDING is unset has timed out"
+	fixture.Contains(t, fmt.Sprint(in.Doctor(t)), skipped)
+
 	relay := in.start()
 	in.awaitEvents()
 	relay.Stop(t)
+	fixture.Contains(t, relay.Log(), skipped)
 	fixture.Contains(t, relay.Log(), "OUTBOX_PENDING is published_at instead of status=NEW,published_at")
 }
 

@@ -23,7 +23,9 @@ func (d *database) checkLastSettings(ctx context.Context) {
 		return
 	}
 
-	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
+	outbox := d.outbox
+	outbox.SkippedCheck = func(warning, remedy string) { d.warn("changed settings", warning, do("%s", remedy)) }
+	_, leavesKeep, err := state.For(&outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
 	if sqlState(err) == pgerrcode.ReadOnlySQLTransaction { // reading the state of a renamed table writes, which only doctor's session cannot
 		err = nil
 	}
