@@ -85,7 +85,7 @@ func (s *script) step(line string) error {
 	case match(line, "redeliver %s", &name):
 		s.add(name, s.tracker.AddResolved)
 	case line == "confirm":
-		s.tracker.ConfirmLatest()
+		s.tracker.Confirm(s.tracker.Watermark())
 	case line == "store progress":
 		_, token := s.tracker.SettledPosition()
 		s.tracker.MarkProgressStored(token)

@@ -329,19 +329,6 @@ func (t *Tracker) Confirmable() pglogrepl.LSN {
 	return t.mu.confirmable
 }
 
-// ConfirmLatest returns Confirmable for the next standby status update, and assumes that the server
-// has received the previous update. The stream uses Watermark and Confirm instead, because it must
-// store an LSN before it confirms it.
-func (t *Tracker) ConfirmLatest() pglogrepl.LSN {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	t.advanceLocked()
-	t.mu.confirmed = t.mu.reported
-	t.mu.reported = t.mu.txnSettled
-	return t.mu.confirmable
-}
-
 // advanceLocked moves the cursors past the rows and transactions that have completed since the last
 // call. Each cursor visits a row once, so the amortised cost is constant.
 func (t *Tracker) advanceLocked() {

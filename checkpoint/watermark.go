@@ -20,7 +20,7 @@ func (t *Tracker) Watermark() Watermark {
 	return Watermark{t.mu.confirmable, t.mu.txnSettled}
 }
 
-// Confirm records that a standby status update reports w. Like ConfirmLatest, it assumes that the
+// Confirm records that a standby status update reports w. It assumes that the
 // server has received the previous update.
 func (t *Tracker) Confirm(w Watermark) {
 	t.mu.Lock()

@@ -9,14 +9,7 @@ import (
 // TextRecord returns all columns of the current row as a JSON object, with each value as a string in
 // PostgreSQL's text format, or as null. It returns nil if the row was not buffered or is not UTF-8 in
 // text format. Call it before the next Decode.
-func (d *Decoder) TextRecord() []byte { return d.record(0) }
-
-// Record is like TextRecord, but embeds the values of JSON columns, for json_populate_record.
-//
-// Deprecated: use TextRecord. The result of Record cannot distinguish a JSON null from NULL.
-func (d *Decoder) Record() []byte { return d.record(setOf(typeJSON, typeJSONB)) }
-
-func (d *Decoder) record(embedded typeSet) []byte {
+func (d *Decoder) TextRecord() []byte {
 	if d.fromMessage() {
 		return d.messages.record()
 	}
@@ -46,11 +39,7 @@ func (d *Decoder) record(embedded typeSet) []byte {
 		text := rest[4 : 4+n]
 		rest = rest[4+n:]
 
-		switch typ := d.typeOf(column.TypeOID); {
-		case embedded.has(typ):
-			dst = append(dst, text...)
-			continue
-		case typ == typeBytea && slot >= 0 && d.row[slot].form == formBinary: // already decoded in place, so encode it again
+		if d.typeOf(column.TypeOID) == typeBytea && slot >= 0 && d.row[slot].form == formBinary { // already decoded in place, so encode it again
 			text = appendHex(nil, d.row[slot].data)
 		}
 

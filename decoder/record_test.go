@@ -19,7 +19,7 @@ func TestRecord(t *testing.T) {
 	if _, err := d.Decode(encodeRelation(7, "public", "outbox", columns)); err != nil {
 		t.Fatal(err)
 	}
-	if d.Record() != nil {
+	if d.TextRecord() != nil {
 		t.Error("there is a record before the first row")
 	}
 	if _, err := d.Decode(encodeInsert(7, fields)); err == nil {
@@ -27,13 +27,13 @@ func TestRecord(t *testing.T) {
 	}
 
 	var got map[string]any
-	if err := json.Unmarshal(d.Record(), &got); err != nil {
-		t.Fatalf("%v: %s", err, d.Record())
+	if err := json.Unmarshal(d.TextRecord(), &got); err != nil {
+		t.Fatalf("%v: %s", err, d.TextRecord())
 	}
 
 	want := map[string]any{
 		"id": "42", "event_id": exampleUUID, "aggregate_type": "order", "aggregate_id": nil, "event_type": "tab\t\"quote\" \\ ü", "payload": `\x226869225c`,
-		"headers": map[string]any{"traceparent": "00-1-2-01"}, "topic": nil, "partition_key": "k", "created_at": "2026-11-30 10:00:00.123456+00", "published_at": nil,
+		"headers": string(fields[colHeaders].data), "topic": nil, "partition_key": "k", "created_at": "2026-11-30 10:00:00.123456+00", "published_at": nil,
 		`odd "name"`: `{"a,b",NULL}`, "blob": `\x00ff`,
 	}
 	if !reflect.DeepEqual(got, want) {
@@ -42,8 +42,8 @@ func TestRecord(t *testing.T) {
 
 	for name, f := range map[string]field{"binary": wire("order"), "no UTF-8": text("\xff")} {
 		fields[2] = f
-		if _, _ = d.Decode(encodeInsert(7, fields)); d.Record() != nil {
-			t.Errorf("%s: %s", name, d.Record())
+		if _, _ = d.Decode(encodeInsert(7, fields)); d.TextRecord() != nil {
+			t.Errorf("%s: %s", name, d.TextRecord())
 		}
 	}
 }
