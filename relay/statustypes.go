@@ -1,167 +1,20 @@
 package relay
 
-import (
-	"time"
-
-	"walrelay/internal/engine/monitor"
-)
-
-// These types repeat the fields of the internal ones, so that go doc shows them and apidiff checks
-// them. The conversions in publicStatus do not compile if the two differ.
+import "walrelay/internal/engine/monitor"
 
 // Status is the state of a relay, as served by the status page and walrelay status --json.
-type Status struct {
-	Shard         string    `json:"shard,omitempty"` // such as "2/4"; empty without shards
-	Mode          string    `json:"mode"`
-	Why           string    `json:"mode_because"`
-	Phase         string    `json:"phase"`
-	Since         time.Time `json:"since"`
-	Ready         bool      `json:"ready"`
-	Reason        string    `json:"reason,omitempty"`
-	*Slot                   // nil if there is no slot
-	*Poll                   // nil in WAL mode
-	InFlight      int       `json:"in_flight"`
-	InFlightBytes int64     `json:"in_flight_bytes"`
-	Unsettled     int       `json:"unsettled"`
-	Heard         time.Time `json:"last_message"`
+type Status = monitor.Status
 
-	Flow
-	Waits
-	ToDo    []ToDo   `json:"to_do"`
-	Last    *Failure `json:"last_error"`
-	Gap     *Gap     `json:"last_gap,omitempty"`
-	History History  `json:"history"`
-}
-
-// Flow describes the throughput of this process.
-type Flow struct {
-	Table     string    `json:"table"`
-	Topics    []string  `json:"topics"` // at most 50
-	AllTopics int       `json:"topics_known"`
-	Published int64     `json:"published"`         // events, since the start
-	Rate      *float64  `json:"events_per_second"` // over the last 5 s; nil if unknown
-	Latency   []Latency `json:"latency"`
-}
-
-// Waits describes the backlog. It comes from PostgreSQL and does not require a running relay.
-type Waits struct {
-	Counted *time.Time `json:"counted_at"`     // nil if the other fields are unknown
-	Pending *int64     `json:"pending"`        // unacknowledged rows; nil if unknown
-	Oldest  *float64   `json:"oldest_seconds"` // since the commit of the oldest one; can be known without Pending
-	Led     *bool      `json:"led"`            // some relay holds the advisory lock
-	Aside   []Aside    `json:"set_aside"`
-
-	Paused       *time.Time `json:"paused_since"` // nil unless the whole relay is paused
-	PausedTopics []string   `json:"paused_topics"`
-}
-
-// Slot is the state of the replication slot.
-type Slot struct {
-	Slot          string `json:"slot"`
-	Current       string `json:"current_lsn"` // the server's WAL write position
-	Confirmed     string `json:"confirmed_flush_lsn"`
-	Settled       string `json:"settled_lsn"` // all earlier events are published and marked
-	LagBytes      uint64 `json:"slot_lag_bytes"`
-	RetainedBytes uint64 `json:"slot_retained_bytes"`
-	WALStatus     string `json:"wal_status"`
-	SafeWALSize   int64  `json:"safe_wal_size"` // bytes until the slot is lost; -1: no limit
-
-	// LagSeconds is the age of the oldest WAL that the slot has not confirmed. It is nil if it is
-	// unknown, or if no relay streams from the slot and the table shows every event that waits.
-	LagSeconds *float64 `json:"slot_lag_seconds,omitempty"`
-
-	// BytesUntilDrop is how much more WAL the slot may retain before a lagging relay drops it. It is
-	// nil unless RELAY_MODE is auto, a relay is running and there is a limit.
-	BytesUntilDrop *int64 `json:"slot_bytes_until_drop,omitempty"`
-}
-
-// Poll describes polling mode.
-type Poll struct {
-	Because  string `json:"polling_because,omitempty"` // why the relay is not streaming
-	Interval string `json:"polling_interval"`
-	Notified bool   `json:"woken_by_notify"`
-	Woken    bool   `json:"woken_by_wal,omitempty"` // the slot of a pool announces new rows
-}
-
-// Aside counts the dead letters that share a reason and a code.
-type Aside struct {
-	Reason string    `json:"reason"` // poison (unpublishable), behind (blocked by its key) or paused
-	Code   string    `json:"code"`   // why a poison row cannot be published
-	Rows   int64     `json:"rows"`
-	Oldest time.Time `json:"since"`
-}
-
-// ToDo is a condition that needs an operator, with the command that resolves it.
-type ToDo struct {
-	Text    string `json:"text"`
-	Command string `json:"command"`
-}
-
-// Failure is an error from which the relay may since have recovered.
-type Failure struct {
-	Reason string    `json:"reason"`
-	Text   string    `json:"text"`
-	At     time.Time `json:"at"`
-}
-
-// Gap is a range of WAL that the stream did not deliver.
-type Gap struct {
-	Cause string    `json:"cause"`
-	From  string    `json:"from_lsn"` // 0/0 if unknown
-	To    string    `json:"to_lsn"`   // may still change while Open is true
-	At    time.Time `json:"detected_at"`
-	Open  bool      `json:"open"` // streaming has not resumed
-
-	// Recovery is "table" if pending rows are published from the table, and "incomplete" if events
-	// are likely to be missing nevertheless.
-	Recovery string `json:"recovery"`
-}
-
-// History holds the time series of the status page, oldest value first. Unknown values are nil.
-type History struct {
-	StepSeconds float64    `json:"step_seconds"`
-	Until       time.Time  `json:"until"`
-	Rate        []*float64 `json:"events_per_second"`
-	Pending     []*float64 `json:"pending"`
-	Oldest      []*float64 `json:"oldest_seconds"`
-	SlotLag     []*float64 `json:"slot_lag_bytes"`
-	Retained    []*float64 `json:"slot_retained_bytes"`
-}
-
-// Latency holds the quantiles of one stage over the last minute, in milliseconds.
-type Latency struct {
-	Stage  string  `json:"stage"`
-	Median float64 `json:"p50_ms"`
-	P95    float64 `json:"p95_ms"`
-	P99    float64 `json:"p99_ms"`
-}
-
-func publicStatus(s monitor.Status) Status {
-	return Status{
-		Mode: s.Mode, Why: s.Why, Phase: s.Phase, Since: s.Since, Ready: s.Ready, Reason: s.Reason,
-		InFlight: s.InFlight, InFlightBytes: s.InFlightBytes, Unsettled: s.Unsettled, Heard: s.Heard,
-		Slot: (*Slot)(s.Slot), Poll: (*Poll)(s.Poll), Last: (*Failure)(s.Last), Gap: (*Gap)(s.Gap),
-		History: History(s.History), ToDo: convert(s.ToDo, func(t monitor.ToDo) ToDo { return ToDo(t) }),
-		Flow: Flow{
-			Table: s.Table, Topics: s.Topics, AllTopics: s.AllTopics, Published: s.Published, Rate: s.Rate,
-			Latency: convert(s.Latency, func(l monitor.Latency) Latency { return Latency(l) }),
-		},
-		Waits: Waits{
-			Counted: s.Counted, Pending: s.Pending, Oldest: s.Oldest, Led: s.Led, Paused: s.Paused, PausedTopics: s.PausedTopics,
-			Aside: convert(s.Aside, func(a monitor.Aside) Aside { return Aside(a) }),
-		},
-	}
-}
-
-// convert maps a slice. It preserves nil, which JSON distinguishes from empty.
-func convert[From, To any](from []From, f func(From) To) []To {
-	if from == nil {
-		return nil
-	}
-
-	to := make([]To, len(from))
-	for i, v := range from {
-		to[i] = f(v)
-	}
-	return to
-}
+// The parts of a [Status].
+type (
+	Aside   = monitor.Aside
+	Failure = monitor.Failure
+	Flow    = monitor.Flow
+	Gap     = monitor.Gap
+	History = monitor.History
+	Latency = monitor.Latency
+	Poll    = monitor.Poll
+	Slot    = monitor.Slot
+	ToDo    = monitor.ToDo
+	Waits   = monitor.Waits
+)

@@ -8,6 +8,7 @@ import (
 
 // Status is the state of a relay, as served by the status page and walrelay status --json.
 type Status struct {
+	Shard         string    `json:"shard,omitempty"` // such as "2/4"; empty without shards
 	Mode          string    `json:"mode"`
 	Why           string    `json:"mode_because"`
 	Phase         string    `json:"phase"`
