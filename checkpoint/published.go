@@ -92,10 +92,7 @@ func (t *Tracker) Unpersisted() int {
 // trimLocked removes the rows below token from the published list.
 func (t *Tracker) trimLocked(token uint64) {
 	if token > t.mu.listed {
-		if at := t.positionLocked(token); at != t.mu.listStart {
-			t.mu.listStart = at
-			t.mu.witness = t.cell(token - 1).row
-		}
+		t.mu.listStart = t.positionLocked(token)
 
 		for at := t.mu.listed; at < token && t.textSize.Load() > 0; at++ {
 			t.textSize.Add(-t.cell(at).row.encodedTextSize())
@@ -186,7 +183,6 @@ func (t *Tracker) FillRecord(token uint64, to *Saved) {
 	defer t.mu.Unlock()
 
 	to.SetPosition(t.mu.listStart)
-	to.Witness = t.mu.witness
 	for at, tail := t.mu.listed, t.tail.Load(); at < tail; at++ {
 		switch t.cell(at).state.Load() & stateMask {
 		case stateInFlight:
@@ -199,9 +195,6 @@ func (t *Tracker) FillRecord(token uint64, to *Saved) {
 				continue
 			}
 			to.Ahead = append(to.Ahead, t.pendingLocked(at))
-			if to.Witness.IsZero() && t.cell(at).final > 0 {
-				to.Witness = t.cell(at).row
-			}
 		}
 	}
 }

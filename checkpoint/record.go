@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pglogrepl"
 
@@ -25,11 +26,6 @@ type Saved struct {
 	// Ahead lists published rows after Position, settled or not. The stream will deliver them
 	// again. Up to 616fde41, it could include a row that had only a dead letter when the stream replayed it.
 	Ahead []Pending
-
-	// Witness is a row that detects a failover or restore: if the server has this row, it
-	// has the WAL history to which Position refers. It is the last row before Position, or else the
-	// first of Ahead. Only earlier releases check it; it is written to allow a rollback.
-	Witness Row
 
 	// Server is not a row: it encodes the start time, in Unix microseconds, of the PostgreSQL
 	// server from which Position was read. It is used if walrelay_state does not store the
@@ -81,10 +77,8 @@ const minRowSize = 2 + len(outbox.EventID{})
 // Append appends the encoded record to dst. Numbers are varints. Transaction ids and row ids are
 // delta-encoded, because those of consecutive rows are close.
 func (s Saved) Append(dst []byte) []byte {
-	texts := s.Witness.Text != ""
-	for _, rows := range [][]Pending{s.Unsettled, s.Ahead} {
-		texts = texts || len(rows) > 0 && rows[0].Row.Text != ""
-	}
+	hasText := func(p Pending) bool { return p.Row.Text != "" }
+	texts := slices.ContainsFunc(s.Unsettled, hasText) || slices.ContainsFunc(s.Ahead, hasText)
 
 	if texts {
 		dst = append(dst, versionText)
@@ -102,10 +96,11 @@ func (s Saved) Append(dst []byte) []byte {
 
 	if texts {
 		dst = appendRow(dst, generationsOf(s).pack(s.Server))
-		return appendTextRows(appendTextRows(appendWitness(dst, s.Witness), s.Unsettled), s.Ahead)
+		dst = appendTextRows(dst, nil) // an unused list
+		return appendTextRows(appendTextRows(dst, s.Unsettled), s.Ahead)
 	}
 
-	dst = appendRow(appendRow(dst, s.Server), s.Witness)
+	dst = appendRow(appendRow(dst, s.Server), Row{}) // the second row is unused
 	return appendRows(appendRows(dst, s.Unsettled), s.Ahead)
 }
 
@@ -148,11 +143,12 @@ func ParseSaved(b []byte) (Saved, error) {
 	if b[0] == versionText {
 		var g listGenerations
 		g, s.Server = unpackGenerations(s.Server)
-		s.Witness = r.witness()
+		r.textRows() // unused, but not empty in stored records
 		s.Unsettled = g.unsettled.assign(r.textRows())
 		s.Ahead = g.ahead.assign(r.textRows())
 	} else {
-		s.Witness = Row{RowID: r.varint(), EventID: r.eventID()}
+		r.varint() // an unused row
+		r.eventID()
 		s.Unsettled = r.rows()
 		s.Ahead = r.rows()
 	}

@@ -23,9 +23,7 @@ func anySaved(t *rapid.T) Saved {
 			Part: Part{XID: rapid.Uint32().Draw(t, "part xid"), Final: lsn.Draw(t, "final"), Rows: rapid.Uint32().Draw(t, "rows")}},
 	}
 
-	for _, row := range []*Row{&s.Server, &s.Witness} {
-		*row = Row{RowID: rapid.Int64().Draw(t, "last row"), EventID: outbox.EventID{rapid.Byte().Draw(t, "its event")}}
-	}
+	s.Server = Row{RowID: rapid.Int64().Draw(t, "last row"), EventID: outbox.EventID{rapid.Byte().Draw(t, "its event")}}
 
 	for _, rows := range []*[]Pending{&s.Unsettled, &s.Ahead} {
 		for range rapid.IntRange(0, 20).Draw(t, "rows") {
@@ -36,7 +34,6 @@ func anySaved(t *rapid.T) Saved {
 	}
 
 	if rapid.Bool().Draw(t, "texts") { // format version 2
-		s.Witness = Row{Text: rapid.StringN(1, 9, -1).Draw(t, "witness") + "\x00"}
 		for _, rows := range [][]Pending{s.Unsettled, s.Ahead} {
 			for i := range rows {
 				rows[i].Row = Row{Text: rapid.String().Draw(t, "id") + "\x00" + rapid.String().Draw(t, "event id")}
@@ -176,24 +173,6 @@ func TestRecoveredRowsBlockWatermark(t *testing.T) {
 	must(t, tr.Settled(pending[0].Token))
 	if at, _ := tr.SettledPosition(); tr.Confirmable() != 120 || at.LSN != 110 {
 		t.Errorf("confirmable %s, position %v, want 0/78", tr.Confirmable(), at)
-	}
-}
-
-// Saved.Witness is a row whose presence proves that a server has the WAL up to the checkpoint. A
-// row inherited from an earlier session has no known stream position, so it must not be chosen.
-func TestRecoveredRowIsNotTheWitness(t *testing.T) {
-	tr := NewTracker(Options{Rows: 8, Start: 100, Settles: true, Place: outbox.Position{LSN: 105}})
-	must(t, tr.AddRecovered([]Pending{{Row: Row{RowID: 1}, XID: 2}}))
-	must(t, tr.Settled(1))
-	_, token := tr.SettledPosition()
-	tr.MarkProgressStored(token)
-	tr.MarkProgressReplicated()
-	must(t, tr.Open(4, 110))
-	token = tr.Add(Row{RowID: 4}, 1)
-	var to Saved
-	tr.FillRecord(token, &to)
-	if want := (Row{RowID: 4}); to.Witness != want || to.StreamPosition() != (outbox.Position{LSN: 105}) {
-		t.Errorf("witness %v for position %v, want %v", to.Witness, to.StreamPosition(), want)
 	}
 }
 

@@ -78,23 +78,6 @@ func appendTextKey(dst []byte, name, before string) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(name)-shared)), name[shared:]...)
 }
 
-// appendWitness appends the row as a list of length zero or one.
-func appendWitness(dst []byte, row Row) []byte {
-	if row.Text == "" {
-		return append(dst, 0)
-	}
-	return appendTextRows(dst, []Pending{{Row: row}})
-}
-
-func (r *reader) witness() (row Row) {
-	rows := r.textRows()
-	r.bad = r.bad || len(rows) > 1
-	if r.bad || len(rows) == 0 {
-		return row
-	}
-	return rows[0].Row
-}
-
 func (r *reader) textRows() []Pending {
 	n := r.uvarint(32)
 	r.bad = r.bad || n > uint64(len(r.b)/3) // an encoded row has at least three bytes

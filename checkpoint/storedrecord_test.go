@@ -68,7 +68,6 @@ func TestStoredRecords(t *testing.T) {
 			must(t, err)
 			got, err := ParseSaved(stored)
 			must(t, err)
-			got.Witness = Row{}
 			if !reflect.DeepEqual(got, c.want) {
 				t.Errorf("the record is read as\n%+v, want\n%+v", got, c.want)
 			}

@@ -38,8 +38,6 @@ type Options struct {
 	// Place is the stream position at which tracking starts. All rows before it are settled.
 	Place outbox.Position
 
-	Witness Row // initial value of Saved.Witness in checkpoint records
-
 	// Strict keeps a settled row in the ring, and thus in the checkpoint record, until the position
 	// in walrelay_state or the replication slot has passed it, even if the ring is full. A row
 	// dropped earlier could be duplicated after a crash. A transaction larger than the ring then
@@ -109,7 +107,6 @@ type Tracker struct {
 		open        bool // a transaction is partly received
 		confirmable pglogrepl.LSN
 		listStart   outbox.Position // stream position at which the rows in the ring start
-		witness     Row             // the last streamed row that left the ring; see Saved.Witness
 	}
 }
 
@@ -189,7 +186,6 @@ func newTracker(o Options, chunk int) *Tracker {
 	t.mu.txns = newQueue(min(o.Rows, chunk))
 	t.mu.confirmable = o.Start
 	t.mu.listStart = o.Place
-	t.mu.witness = o.Witness
 	return t
 }
 

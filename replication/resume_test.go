@@ -39,7 +39,7 @@ func TestPlanResume(t *testing.T) {
 	type change = func(*checkpoint.Saved)
 
 	record := func(changes ...change) *checkpoint.Saved {
-		r := &checkpoint.Saved{Timeline: 1, Source: 5, Position: checkpoint.Point{End: 200}, Witness: a.Row, Ahead: []checkpoint.Pending{a, b, a}}
+		r := &checkpoint.Saved{Timeline: 1, Source: 5, Position: checkpoint.Point{End: 200}, Ahead: []checkpoint.Pending{a, b, a}}
 		for _, change := range changes {
 			change(r)
 		}
