@@ -55,7 +55,7 @@ func LogicalMessage(prefix string, at lsn, content []byte) []byte {
 // messagesRow is the row of walrelay_state that records the outbox's messages.
 const messagesRow = 65794
 
-// messageChecks handles the statements about logical messages. There is no outbox_emit, and no earlier release to stop.
+// messageChecks handles the statements about logical messages. There is no outbox_emit.
 func (s *Server) messageChecks() {
 	const text, boolean, oid = pgtype.TextOID, pgtype.BoolOID, pgtype.OIDOID
 	noRows := func(*Call) ([][]any, error) { return nil, nil }
@@ -74,7 +74,6 @@ func (s *Server) messageChecks() {
 		Run: func(*Call) ([][]any, error) { return [][]any{{""}}, nil },
 	})
 
-	s.Handle(Statement{Match: Tagged("messages-fence"), Params: []uint32{text, oid}, Run: command("INSERT 0 0")})
 	s.Handle(Statement{
 		Match: Tagged("messages-read"), Params: []uint32{text, oid}, Columns: []Column{{"shard", pgtype.Int4OID}, {"snapshot", text}},
 		Run: func(*Call) ([][]any, error) {

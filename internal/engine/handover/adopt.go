@@ -133,9 +133,6 @@ func (s *Start) Complete(ctx context.Context, lookup Lookup) (*Overlap, error) {
 	if err := s.keeper.crashError(); err != nil {
 		return nil, err
 	}
-	if err := s.fenceMessages(ctx); err != nil {
-		return nil, err
-	}
 
 	covered, err := s.stored.Covered()
 	if err != nil {

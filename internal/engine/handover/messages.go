@@ -53,14 +53,6 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 	return o, s.keeper.stateTable.WriteMessages(ctx, s.sql, s.info, next)
 }
 
-// fenceMessages stops earlier releases. It follows the session's last change of the phase.
-func (s *Start) fenceMessages(ctx context.Context) error {
-	if s.outbox.MessagePrefix == "" || !s.shared.HasState() {
-		return nil
-	}
-	return s.keeper.stateTable.FenceMessages(ctx, s.sql, s.info)
-}
-
 // refuseMessages makes outbox_emit fail until acceptMessages, because the next slot may be dropped again.
 func (s *Start) refuseMessages(ctx context.Context) error {
 	if s.outbox.MessagePrefix == "" {

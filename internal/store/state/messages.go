@@ -62,9 +62,6 @@ func (t Table) StreamSuffix() string {
 	return PrefixLabel + t.outbox.MessagePrefix
 }
 
-// removeFenceSQL holds the assignments that undo FenceMessages. UPGRADING.md has them too.
-const removeFenceSQL = "paused_topics = paused_topics - '" + messagesFenceKey + "', snapshot = substring(snapshot from '^[0-9:,]+')"
-
 // CheckMessages refuses settings that would skip the recorded messages, which have no copy outside the slot.
 func (t Table) CheckMessages(m Messages, info table.Info) error {
 	if m.Prefix == "" || m.Prefix == t.outbox.MessagePrefix {
@@ -75,32 +72,13 @@ func (t Table) CheckMessages(m Messages, info table.Info) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("table %s has logical messages with the prefix %q, which these settings would skip", t.outbox.Table, m.Prefix),
 		Remedy: "set REPLICATION_MESSAGE_PREFIX=" + m.Prefix + "; or, if all of them are published and no more are emitted, run as the table's owner:" +
-			postgres.ShowSQL("DELETE FROM %[1]s WHERE %[2]s AND shard IN (%[3]d, %[4]d); UPDATE %[1]s SET %[5]s WHERE %[2]s AND shard = 0",
-				t.SQLName(), rows, progressRow, messagesRow, removeFenceSQL),
+			postgres.ShowSQL("DELETE FROM %s WHERE %s AND shard IN (%d, %d)", t.SQLName(), rows, progressRow, messagesRow),
 	}
 }
 
-// WriteMessages stores the record. It first stops earlier releases, which do not read it.
+// WriteMessages stores the record.
 func (t Table) WriteMessages(ctx context.Context, conn *pgx.Conn, info table.Info, m Messages) error {
-	if err := t.FenceMessages(ctx, conn, info); err != nil {
-		return err
-	}
 	return t.writeJSON(ctx, conn, info, messagesRow, m)
-}
-
-// FenceMessages makes earlier releases stop before they publish or confirm anything. WriteState partly undoes it.
-func (t Table) FenceMessages(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:messages-fence */
-		INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, paused_topics)
-		SELECT $1, 0, $2::oid, system_identifier, jsonb_build_object('%[2]s', '%[3]s') FROM pg_control_system()
-		WHERE NOT EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = 0 AND paused_topics ? '%[2]s' AND snapshot LIKE '%%%[3]s')
-		ON CONFLICT (outbox, shard) DO UPDATE SET paused_topics = s.paused_topics || excluded.paused_topics,
-			snapshot = concat(replace(s.snapshot, '%[3]s', ''), '%[3]s')`,
-		t.SQLName(), messagesFenceKey, messagesFence), t.Name(), info.TableOID)
-	if err != nil {
-		return fmt.Errorf("write %s: %w", t.SQLName(), err)
-	}
-	return nil
 }
 
 // WithStream returns m as it is stored once a relay will read the slot's messages of up to maxBytes.

@@ -230,16 +230,10 @@ type PublicationRecord struct {
 	TableSince pglogrepl.LSN `json:"table_since"`
 }
 
-// Earlier releases do not read the sharding record, but read the paused topics before they publish anything.
-// This entry is not a timestamp, so it ends each of their sessions with an error that quotes it.
+// Releases up to 6a666abb store these texts in row 0: the keys among the paused topics, and messagesFence after the
+// snapshot. They are no longer written, and readers must ignore them.
 const (
-	fenceKey  = "/shards" // not a valid topic name
-	fenceJSON = `{"` + fenceKey + `": "this table is sharded: upgrade walrelay, or run walrelay reshard 1"}`
-)
-
-// This entry stops earlier releases in the same way. Those that predate messages would skip them. With keep,
-// the first two do not read the paused topics, so the text is also appended to the snapshot of row 0.
-const (
+	fenceKey         = "/shards"
 	messagesFenceKey = "/messages"
 	messagesFence    = "this table has logical messages: upgrade walrelay, or follow docs/messages.md#rollback"
 )

@@ -76,19 +76,13 @@ func ReadShardKey(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info tab
 	return sharding.Key, err
 }
 
-// WriteSharding stores the sharding record, and allows or forbids earlier releases to publish accordingly.
+// WriteSharding stores the sharding record, and adds row 0 of the whole table if that is missing.
 func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, info table.Info, sharding Sharding) error {
-	fence := "{}"
-	if sharding.Count > 1 || sharding.Stop || sharding.StopAt != 0 {
-		fence = fenceJSON
-	}
-
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:shards-write */
-		INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot, paused_topics)
-		SELECT $1, r.shard, $2, system_identifier, r.sharding, $4::text::jsonb FROM pg_control_system(), (VALUES (%d, $3::json::text), (0, NULL)) r (shard, sharding)
-		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot), `+
-		`paused_topics = s.paused_topics - '%s' || excluded.paused_topics`,
-		t.SQLName(), shardingRow, fenceKey), t.outbox.Table.Name, info.TableOID, sharding, fence)
+		INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot)
+		SELECT $1, r.shard, $2, system_identifier, r.sharding FROM pg_control_system(), (VALUES (%d, $3::json::text), (0, NULL)) r (shard, sharding)
+		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot)`,
+		t.SQLName(), shardingRow), t.outbox.Table.Name, info.TableOID, sharding)
 	if err != nil {
 		return fmt.Errorf("write the shard count to %s: %w", t.SQLName(), err)
 	}
@@ -134,8 +128,7 @@ func (t Table) SwitchSharding(ctx context.Context, conn *pgx.Conn, info table.In
 
 // switchStates resets the rows of the former and the new shards, and copies the pause and the earlier clusters to the new ones.
 func (t Table) switchStates(ctx context.Context, conn *pgx.Conn, info table.Info, from, to []string, phase Phase) error {
-	// The rows stay, because the relay's role may lack DELETE. Their phase is not Unknown, or an
-	// earlier release would apply RELAY_EXISTING_ROWS before it reads the paused topics.
+	// The rows stay, because the relay's role may lack DELETE. Their phase is not Unknown, which would stand for a first start.
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`UPDATE %s SET phase = CASE shard WHEN 0 THEN 'polling' ELSE '' END, snapshot = NULL, until_lsn = NULL
 		WHERE outbox = ANY ($1::text[] || $2::text[]) AND shard >= %d AND shard <> %d`, t.SQLName(), progressRow, shardingRow), from, to)
 	if err != nil {

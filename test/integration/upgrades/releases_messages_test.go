@@ -118,32 +118,3 @@ func testMessageRecord(t *testing.T, released program) {
 		t.Errorf("Kafka has %d records, want the messages 1 and 2", len(got))
 	}
 }
-
-// testMessagesStopIt rolls back to a release that lacks the prefix, while a message waits in the slot.
-func testMessagesStopIt(t *testing.T, released program) {
-	t.Parallel()
-	f := newTable(t, released, "wal", "at-least-once", fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
-	withoutMessages := f.Environ()
-	if released == firstRelease { // with keep, it reads nothing that the relay can write
-		withoutMessages = append(withoutMessages, "RELAY_AFTER_PUBLISH=mark")
-	}
-
-	f.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
-	f.Setenv("REPLICATION_MESSAGE_PREFIX", "outbox")
-	current.command(t, f, "migrate", "up")
-	start := func() *fixture.Binary { return fixture.Program(t, current.path(t), f.Environ(), "run").Ready(t) }
-	start().Stop(t)
-	f.DB.Exec(t, "SELECT outbox_emit('Order', '1', 'Created', '{}')")
-
-	old := fixture.Program(t, released.path(t), withoutMessages, "run")
-	fixture.Await(t, "the release refuses to publish", func() bool {
-		return strings.Contains(old.Log(), "this table has logical messages") || strings.Contains(old.Log(), "would skip")
-	})
-	if old.Running() {
-		old.Kill(t)
-	}
-
-	relay := start()
-	f.Events(t, 1)
-	relay.Stop(t)
-}
