@@ -22,8 +22,7 @@ type Term int
 // Every leader stores the name of its process in walrelay_state before it publishes. If a session finds its own name
 // there, no other relay has published since. After a failover the name can be an old one, so the server is checked too.
 type Continuity struct {
-	Term   Term
-	Stream string // the stream whose progress this process has claimed since it last polled, or ""
+	Term Term
 
 	// Interrupted is set if a session has failed, so that PostgreSQL may have crashed since. The recovery from the crash
 	// of a backend keeps the server's start time.
@@ -66,44 +65,22 @@ func (s *Shared) checkContinuity(ctx context.Context, conn *pgx.Conn, info table
 		return nil
 	}
 
-	last, err := s.lastLeader(ctx, conn, info)
+	last, err := state.For(s.Outbox).ReadLastLeader(ctx, conn)
 	if err != nil {
 		return err
 	}
-	if last != c.Process() {
+	if last.Process != c.Process() {
 		s.EndTerm()
 	}
 
-	c.claimed.Store(last == c.Process())
+	c.claimed.Store(last.Process == c.Process())
 	return nil
-}
-
-// lastLeader returns the process that has published last, or "" if that is unknown.
-func (s *Shared) lastLeader(ctx context.Context, conn *pgx.Conn, info table.Info) (state.Process, error) {
-	c := &s.Continuity
-	t := state.For(s.Outbox)
-	last, err := t.ReadLastLeader(ctx, conn)
-	if err != nil {
-		return last.Process, err
-	}
-	if last.Process != c.Process() || c.Stream == "" {
-		return last.Process, nil
-	}
-
-	// After a stream of release 616fde41 or earlier, the last leader still has the name of this process. Such a stream
-	// stores its own name only with its progress.
-	progress, err := t.ReadProgress(ctx, conn, info, c.Stream)
-	if err != nil {
-		return "", err
-	}
-	return progress.Process, nil
 }
 
 // EndTerm voids what this process remembers of published rows, as if another relay had led. Exactly-once restores the
 // carried rows from its checkpoint record.
 func (s *Shared) EndTerm() {
 	s.Continuity.Term++
-	s.Continuity.Stream = ""
 	s.Carried = Carried{}
 }
 

@@ -106,13 +106,6 @@ func (k *Keeper) detectGap(ctx context.Context, conn *pgx.Conn, info table.Info,
 	case status.Omits():
 		found = publicationGap(record, status)
 	case record.Limit != 0 && status.ConfirmedFlush > record.Limit:
-		last, err := k.stateTable.ReadProgress(ctx, conn, info, k.StreamName())
-		if err != nil {
-			return record, gap, err
-		}
-		if last.Process != "" && !last.Process.RecordsSlot() { // an earlier release may have advanced the slot itself
-			return record, gap, nil
-		}
 		found.Cause = state.CauseSlotMoved
 		found.To = status.ConfirmedFlush
 	default:

@@ -64,6 +64,7 @@ func MovesInSQL(timeline string) string { return timeline + " >> 16" }
 // Process names one run of a relay. The name is random, after a prefix that the first release lacks.
 type Process string
 
+// Releases up to 6a666abb report a moved slot only if the last leader has this prefix.
 const processPrefix = "2-"
 
 // NewProcess returns a unique name.
