@@ -97,7 +97,7 @@ func checkLocal(s printer.StatusReport) error {
 	case s.PID <= 0:
 		return errors.New("its status has no valid pid: check HTTP_ADDR")
 	case scope == "" || s.PIDScope == "":
-		return fmt.Errorf("its pid cannot be verified (older relay, or /proc is not mounted): "+
+		return fmt.Errorf("its pid cannot be verified (/proc is not mounted): "+
 			"on its host or in its container, run kill -USR1 %d to log more or kill -USR2 %[1]d to log less", s.PID)
 	case scope != s.PIDScope:
 		return errors.New("it runs on another host or in another container: run this command there, for example with docker exec or kubectl exec")

@@ -1,23 +1,34 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
+
+	"walrelay/cmd/walrelay/internal/printer"
 )
 
-// The server answers like an older release, which ignores the view, so the command must also apply it.
-func TestStatusRequestsAndAppliesItsView(t *testing.T) {
+func TestStatusRequestsItsView(t *testing.T) {
 	queries := make(chan string, 1)
 	relay := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		queries <- r.URL.RawQuery
-		fmt.Fprint(w, `{"pid": 1, "log_level": "info", "pipelines": [`)
-		for i := range 50 {
-			fmt.Fprintf(w, `{"pipeline": "t_%d.outbox", "pid": 1, "ready": true, "phase": "standby", "led": true},`, i)
+		var reports []printer.StatusReport
+		for i := range 51 {
+			s := printer.StatusReport{Pipeline: fmt.Sprintf("t_%d.outbox", i), ProcessInfo: printer.ProcessInfo{PID: 1}}
+			s.Ready, s.Phase, s.Led = true, "standby", new(i < 50)
+			if i == 50 {
+				s.Pipeline = "z.outbox"
+			}
+			reports = append(reports, s)
 		}
-		fmt.Fprint(w, `{"pipeline": "z.outbox", "pid": 1, "ready": true, "phase": "standby", "led": false}]}`)
+		limit, _ := strconv.Atoi(r.FormValue("limit"))
+		view := printer.View{Filter: r.FormValue("filter"), Limit: limit}
+		_ = json.NewEncoder(w).Encode(printer.NewOverview(printer.ProcessInfo{PID: 1, LogLevel: "info"}, reports, view, time.Now()).Body())
 	}))
 	defer relay.Close()
 

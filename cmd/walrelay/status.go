@@ -150,9 +150,9 @@ func loadStatus(ctx context.Context, view printer.View) (s printer.StatusReport,
 	}
 
 	s, err = fetchView(ctx, cfg.HTTP, view)
-	if servers := targetFromEnv().servers; err == nil && !isTable(s.Pipeline) && disjoint(servers, s.Addresses()) {
+	if servers := targetFromEnv().servers; err == nil && !isTable(s.Pipeline) && disjoint(servers, s.Servers) {
 		s.ToDo = append(s.ToDo, relay.ToDo{
-			Text:    fmt.Sprintf("This relay connects to %s, but your environment specifies %s", strings.Join(s.Addresses(), ", "), strings.Join(servers, ", ")),
+			Text:    fmt.Sprintf("This relay connects to %s, but your environment specifies %s", strings.Join(s.Servers, ", "), strings.Join(servers, ", ")),
 			Command: "if these are different servers, set HTTP_ADDR to the other relay's address",
 		})
 	}
@@ -266,18 +266,8 @@ func fetchView(ctx context.Context, cfg config.HTTP, view printer.View) (s print
 	if s.PID == 0 { // an embedded relay serves only relay.Status
 		s.Classify(time.Now())
 	}
-	if s.Pipelines != nil && s.Summary == nil { // older releases ignore the view
-		s = printer.NewOverview(s.ProcessInfo, s.Pipelines, view, time.Now())
-	}
 	if isTable(selected) && s.Pipeline != selected {
 		return s, &wrongRelayError{addr: cfg.Addr, pipeline: selected}
-	}
-
-	for _, v := range s.Settings {
-		// Older releases report the database only as part of this setting.
-		if v.Name == "DATABASE_URL" && s.Database == "" {
-			s.SetDatabase(databaseOf(v.Value))
-		}
 	}
 
 	if names := config.PipelineNames(os.Environ()); len(names) > 0 && !s.RunsAny(names) {

@@ -14,8 +14,7 @@ import (
 func TestCommandsVerifyTheRelay(t *testing.T) {
 	const server = "postgres://relay@127.0.0.1:1/"
 	for version, identity := range map[string]string{
-		"current": `"database": "shop", "database_server": "db:5432"`,
-		"older":   `"settings": [{"name": "DATABASE_URL", "value": "postgres://relay@db:5432/shop"}]`,
+		"current": `"database": "shop", "database_server": "db:5432", "database_servers": ["db:5432"]`,
 	} {
 		relay := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"table": "public.outbox", "log_level": "info", `+identity+`}`)

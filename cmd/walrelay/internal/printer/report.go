@@ -17,7 +17,7 @@ type StatusReport struct {
 	relay.Status
 	Database string   `json:"database"`
 	Server   string   `json:"database_server"`            // the first host:port, as the relay addresses it
-	Servers  []string `json:"database_servers,omitempty"` // all of them; older releases omit it
+	Servers  []string `json:"database_servers,omitempty"` // all of them
 	ProcessInfo
 	Settings  []config.Value `json:"settings"`
 	Summary   *Summary       `json:"summary,omitempty"`
@@ -38,14 +38,6 @@ func (s *StatusReport) SetDatabase(name string, servers []string) {
 	if len(servers) > 0 {
 		s.Server = servers[0]
 	}
-}
-
-// Addresses returns each host:port that the relay has reported.
-func (s StatusReport) Addresses() []string {
-	if len(s.Servers) == 0 && s.Server != "" {
-		return []string{s.Server}
-	}
-	return s.Servers
 }
 
 // Body returns the value to encode as JSON. An overview omits the fields of a single relay, whose
