@@ -18,11 +18,9 @@ import (
 const (
 	emitSuffix = "_emit"
 
-	// The marker is a comment in each overload's body that records its prefix. The first release with
-	// messages also recorded the slot there.
+	// The marker is a comment in each overload's body that records its prefix.
 	markerStart   = "-- walrelay: prefix="
 	prefixPattern = markerStart + "([A-Za-z0-9_.-]+)"
-	markerPattern = prefixPattern + "(?: slot=([a-z0-9_]+) slot_prefix=([a-z0-9_]*))?"
 )
 
 // These expressions are used both in this package's queries and in the SQL that installs outbox_emit. p is a row of pg_proc,
@@ -44,11 +42,6 @@ type Emitter struct {
 	Signature string // schema-qualified and quoted, with argument types
 	Owner     string // the role that it runs as
 	Prefix    string // the prefix of its messages
-
-	// Slot and SlotPrefix are set only for a function of the first release with messages, which requires
-	// that slot or one named SlotPrefix and the database's OID. Later ones read the slot from walrelay_state.
-	Slot       string
-	SlotPrefix string
 }
 
 // Name returns the qualified name that the overloads share.
@@ -59,9 +52,9 @@ func (e Emitter) Name() string { return e.Signature[:strings.LastIndex(e.Signatu
 func Emitters(ctx context.Context, conn *pgx.Conn, table outbox.Table) ([]Emitter, error) {
 	name := outbox.Suffixed(table.Name, emitSuffix)
 	rows, _ := conn.Query(ctx, `/* walrelay:emitters */ select pg_catalog.format('%I.%I(%s)', n.nspname, p.proname, pg_catalog.oidvectortypes(p.proargtypes)),
-			pg_catalog.pg_get_userbyid(p.proowner)::pg_catalog.text, m[1], coalesce(m[2], ''), coalesce(m[3], '')
+			pg_catalog.pg_get_userbyid(p.proowner)::pg_catalog.text, m[1]
 		from pg_catalog.pg_proc p join pg_catalog.pg_namespace n on n.oid operator(pg_catalog.=) p.pronamespace, pg_catalog.regexp_match(p.prosrc, $3) m
-		where n.nspname operator(pg_catalog.=) $1 and p.proname operator(pg_catalog.=) $2 and m[1] is not null order by p.oid`, table.Schema, name, markerPattern)
+		where n.nspname operator(pg_catalog.=) $1 and p.proname operator(pg_catalog.=) $2 and m[1] is not null order by p.oid`, table.Schema, name, prefixPattern)
 	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Emitter])
 	if err != nil {
 		return nil, fmt.Errorf("look up function %s.%s: %w", table.Schema, name, err)
@@ -75,7 +68,7 @@ func OtherEmitter(ctx context.Context, conn *pgx.Conn, table outbox.Table, prefi
 	err = postgres.Query(ctx, conn, `/* walrelay:other-emitter */ select coalesce(min(p.oid::regproc::text), '')
 		from pg_proc p join pg_namespace n on n.oid = p.pronamespace
 		where (n.nspname, p.proname) <> ($1::text, $2::text) and `+isEmitterSQL+` and substring(p.prosrc from $3::text) = $4 and `+hasTableSQL,
-		table.Schema, outbox.Suffixed(table.Name, emitSuffix), markerPattern, prefix).Scan(&name)
+		table.Schema, outbox.Suffixed(table.Name, emitSuffix), prefixPattern, prefix).Scan(&name)
 	if err != nil {
 		return "", fmt.Errorf("look up the functions with the message prefix %q: %w", prefix, err)
 	}
@@ -91,7 +84,7 @@ func EmitterProblem(ctx context.Context, conn *pgx.Conn, table outbox.Table) (pr
 			else '' end
 		from pg_class t join pg_proc p on p.pronamespace = t.relnamespace
 		where t.oid = to_regclass($1) and p.proname = $2 and p.prosecdef and p.prosrc ~ $4`,
-		table.SQL(), outbox.Suffixed(table.Name, emitSuffix), stateTableOf(table), markerPattern).Scan(&problem)
+		table.SQL(), outbox.Suffixed(table.Name, emitSuffix), stateTableOf(table), prefixPattern).Scan(&problem)
 	if err != nil {
 		return "", fmt.Errorf("compare the emit function with %s: %w", table, err)
 	}

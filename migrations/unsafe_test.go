@@ -36,7 +36,7 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 	install("inbox", "rows", []string{"{{.DeadLettersIndex}}", `'inbox_dead_letter_key'`})
 	if o.MessagePrefix != "" {
 		marker := "-- walrelay: prefix=" + o.MessagePrefix + " slot=" + o.Slot + " slot_prefix="
-		install("append", "messages", append([]string{"{{.Marker}}", marker, "{{.MarkerPattern}}", literal(markerPattern),
+		install("append", "messages", append([]string{"{{.Marker}}", marker, "{{.MarkerPattern}}", literal(prefixPattern),
 			"{{.Slot}}", literal(o.Slot), "{{.SlotPrefix}}", "''"}, emitPlaceholders(o)...))
 	}
 }

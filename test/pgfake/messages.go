@@ -66,7 +66,7 @@ func (s *Server) messageChecks() {
 
 	s.Handle(Statement{
 		Match: Tagged("emitters"), Params: []uint32{text, text, text}, Run: noRows,
-		Columns: []Column{{"signature", text}, {"owner", text}, {"prefix", text}, {"slot", text}, {"slot_prefix", text}},
+		Columns: []Column{{"signature", text}, {"owner", text}, {"prefix", text}},
 	})
 
 	s.Handle(Statement{

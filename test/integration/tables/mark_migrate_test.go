@@ -119,21 +119,6 @@ func TestBacklogStaysPending(t *testing.T) {
 	o.expect(1, 2, 3)
 }
 
-func TestCompletesAnInterruptedMigrationOfTheLastRelease(t *testing.T) {
-	o := newMarkOutbox(t, uuidColumn, "")
-	o.stream().Stop(t)
-	o.insert(1, 2)
-	o.exec(`ALTER TABLE outbox ADD walrelay_staged timestamptz DEFAULT now(), ADD walrelay_order bigint NOT NULL DEFAULT 0;
-		ALTER TABLE outbox ALTER walrelay_staged DROP DEFAULT, ALTER walrelay_order DROP DEFAULT, ALTER walrelay_order ADD GENERATED ALWAYS AS IDENTITY`)
-	o.adopt(o.command(0, "migrate", "mark"))
-	o.await("0", "SELECT count(*) FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'walrelay_staged'")
-
-	o.insert(3, 4)
-	o.leaveKeep()
-	o.expect(1, 2, 3, 4)
-	o.await("4 2", "SELECT concat(count(published_at), ' ', max(walrelay_order)) FROM outbox")
-}
-
 func TestDoesNotHideALostSlot(t *testing.T) {
 	o := newMarkOutbox(t, uuidColumn, "")
 	o.stream().Stop(t)

@@ -13,9 +13,6 @@ import (
 	"walrelay/outbox"
 )
 
-// stagedColumn is what an interrupted run of release d74ce694 leaves in place of published_at.
-const stagedColumn = "walrelay_staged"
-
 // orderDefault reads the clock instead of a sequence, which would change the writer's lastval().
 const orderDefault = "(EXTRACT(epoch FROM pg_catalog.clock_timestamp()) OPERATOR(pg_catalog.*) 1000000)::bigint"
 
@@ -43,7 +40,6 @@ type facts struct {
 	addPublishedAt string // the names of missing columns, or ""
 	addCreatedAt   string
 	addOrder       bool
-	staged         bool // the stagedColumn exists
 
 	droppedMark error // addPublishedAt replaces a column in which a relay has marked rows
 
@@ -108,9 +104,6 @@ func (f facts) columnsStep() Step {
 	var sql []string
 	alter := func(format string, args ...any) {
 		sql = append(sql, "ALTER TABLE "+f.table.SQL()+" "+fmt.Sprintf(format, args...))
-	}
-	if f.staged {
-		alter("DROP IF EXISTS %s", stagedColumn)
 	}
 
 	if f.addPublishedAt != "" {

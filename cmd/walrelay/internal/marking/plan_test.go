@@ -14,7 +14,6 @@ func TestScript(t *testing.T) {
 	}{
 		"old rows stay pending":   {facts{}, `ADD "published_at" pg_catalog.timestamptz;`, "now()"},
 		"writers may insert NULL": {facts{addOrder: true}, "ADD walrelay_order bigint DEFAULT 0;", "NOT NULL"},
-		"interrupted by d74ce694": {facts{staged: true}, "DROP IF EXISTS walrelay_staged", "RENAME"},
 		"Liquibase splits it":     {facts{}, "START TRANSACTION;", "BEGIN;"},
 		"the role may be missing": {facts{grants: []string{ifPresent("GRANT DELETE ON outbox TO relay")}}, "WHEN undefined_object", "$"},
 	} {

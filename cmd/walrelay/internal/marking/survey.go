@@ -137,7 +137,6 @@ WHERE attrelid = $1 AND attname = 'published_at' AND col_description(attrelid, a
 
 	if needsTime && !info.HasColumn(*name) {
 		f.addPublishedAt = *name
-		f.staged = info.HasColumn(stagedColumn)
 		f.droppedMark = o.CheckDroppedMark(ctx, s.conn, info)
 	}
 
