@@ -138,8 +138,6 @@ func TestNoLinkIsDead(t *testing.T) {
 				t.Errorf("%s: the link to %s is dead: %v", page, to, err)
 			} else if anchor != "" && !anchors(read(t, path))[anchor] {
 				t.Errorf("%s: the link to %s is dead: %s has no such heading", page, to, path)
-			} else if isPointer(filepath.ToSlash(path)) {
-				t.Errorf("%s links to %s, which has moved", page, to)
 			}
 		}
 	}

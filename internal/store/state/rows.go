@@ -236,7 +236,7 @@ type PublicationRecord struct {
 const (
 	fenceKey         = "/shards"
 	messagesFenceKey = "/messages"
-	messagesFence    = "this table has logical messages: upgrade walrelay, or follow docs/messages.md#rollback"
+	messagesFence    = "this table has logical messages" // and advice
 )
 
 // PrefixLabel precedes the message prefix in the name of a stream.

@@ -128,7 +128,7 @@ ON CONFLICT DO NOTHING`, t.SQLName(), t.outbox.GuardSQL("AND")), t.Name(), name)
 			s.Replaced = true
 		}
 
-		s.Snapshot = strings.TrimSuffix(s.Snapshot, messagesFence)
+		s.Snapshot, _, _ = strings.Cut(s.Snapshot, messagesFence)
 		s.Moved = s.Replaced || otherCluster
 		if s.Moved {
 			// The snapshot is obsolete: a restore changes transaction ids, and a slot migrated by

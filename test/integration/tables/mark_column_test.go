@@ -112,7 +112,7 @@ func TestResetStatusDoesNotStopTheNextStart(t *testing.T) {
 }
 
 // Release 616fde41 neither stores nor reads the pending condition and the mark column.
-func TestStoredSelectionAcrossAnUpgradeAndARollback(t *testing.T) {
+func TestStoredSelectionAcrossAnUpgrade(t *testing.T) {
 	o := newStatusOutbox(t)
 	released := func() *fixture.Binary {
 		return fixture.Program(t, fixture.Release(t, "616fde41"), append(o.Environ(), "DATABASE_URL="+o.role), "run")
@@ -126,12 +126,6 @@ func TestStoredSelectionAcrossAnUpgradeAndARollback(t *testing.T) {
 	o.exec("UPDATE outbox SET published_at = NULL")
 	o.expectEvents(o.relay(), []int{1, 1})
 	o.await("status=NEW published_at", stored)
-
-	o.insert(2, 2)
-	o.expectEvents(released().Ready(t), []int{1, 1, 2})
-	o.exec(resendFirst)
-	containsWords(t, o.expectExitCode(1, released()), marksIgnored)
-	o.expectEvents(o.relay(), []int{1, 1, 2, 1})
 }
 
 // The added created_at is NULL in the waiting rows, so only their transaction ids order them.

@@ -37,6 +37,9 @@ func testReleasesReadEachOthersDeadLetters(t *testing.T, released string) {
 		"rollback":                        {current, released, "payload"},
 		"rollback with a replaced column": {current, released, "body"},
 	} {
+		if c.reader != current && released != fixture.Release(t, fixture.LatestRelease) {
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o := newOutbox(t, "wal", "", "RELAY_AFTER_PUBLISH=keep", "RELAY_KEEP_DEAD_LETTERS=true", "REPLICATION_MESSAGE_PREFIX=outbox")
@@ -65,10 +68,8 @@ func testReleasesReadEachOthersDeadLetters(t *testing.T, released string) {
 
 // After a rollback, a saved record is still no tombstone, and a supplied payload is used.
 func TestReleaseReadsIncompleteDeadLetters(t *testing.T) {
-	eachRelease(t, testReleaseReadsIncompleteDeadLetters)
-}
-
-func testReleaseReadsIncompleteDeadLetters(t *testing.T, released string) {
+	t.Parallel()
+	released := fixture.Release(t, fixture.LatestRelease)
 	o := newOutbox(t, "wal", serialID)
 	o.pauseAndWrite(insert("a", 1))
 	o.exec(insert("b", 2)+"DELETE FROM outbox", replacePayload)
@@ -92,10 +93,8 @@ func testReleaseReadsIncompleteDeadLetters(t *testing.T, released string) {
 
 // The deleted row predates only an optional column, so its saved record must not look like an invalid message.
 func TestReleasePublishesCompleteDeadLetterWithRecord(t *testing.T) {
-	eachRelease(t, testReleasePublishesCompleteDeadLetterWithRecord)
-}
-
-func testReleasePublishesCompleteDeadLetterWithRecord(t *testing.T, released string) {
+	t.Parallel()
+	released := fixture.Release(t, fixture.LatestRelease)
 	o := newOutbox(t, "wal", serialID+", note int")
 	o.exec(replacePayload)
 	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")

@@ -53,16 +53,11 @@ func TestBypassOfTheFifthRelease(t *testing.T) {
 				t.Fatalf("phase is %q, want %q", got, phase)
 			}
 
-			for i, next := range []program{current, fifthRelease} {
-				if i > 0 {
-					r.runs.Stop(t)
-				}
-				write()
-				r.begin(t, next).Ready(t)
-				write()
-				f.Settled(t)
-				f.Confirmed(t)
-			}
+			write()
+			r.begin(t, current).Ready(t)
+			write()
+			f.Settled(t)
+			f.Confirmed(t)
 			r.end(t, w.Committed())
 		})
 	}

@@ -19,7 +19,7 @@ func testDeadLetters(t *testing.T, released program) {
 		r.begin(t, released).Ready(t)
 		load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 5, Mixed: true, Pause: 80 * time.Millisecond})
 
-		for _, change := range [][2]program{{released, current}, {current, released}} {
+		for _, change := range released.changes() {
 			commit(t, w, "a", "b")
 			fixture.Commit(t, w, poison("a"))
 			fixture.Commit(t, w, poison("b"))

@@ -68,8 +68,8 @@ func testUnderLoad(t *testing.T, released program) {
 			}
 
 			for range rounds {
-				for _, kill := range []bool{false, true} {
-					for _, next := range []program{current, released} {
+				for _, kill := range []bool{!s.migrated, s.migrated} {
+					for _, next := range released.turns() {
 						if kill {
 							r.kill(t)
 						} else {

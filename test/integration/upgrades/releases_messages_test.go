@@ -2,6 +2,7 @@ package upgrades
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -64,12 +65,8 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 				migrate()
 			}
 
-			for _, next := range []program{released, current} {
+			for _, next := range slices.Backward(released.turns()) {
 				r.kill(t)
-				if next == fourthRelease { // UPGRADING.md#rollback-with-logical-messages
-					f.DB.Exec(t, "UPDATE walrelay_state SET paused_topics = paused_topics - '/messages', snapshot = substring(snapshot from '^[0-9:,]+') "+
-						"WHERE shard = "+staterow.Phase)
-				}
 				stream(next)
 				f.More(t, 50)
 			}
@@ -86,7 +83,8 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 func TestMessageRecordOfARelease(t *testing.T) {
 	t.Parallel()
 	for _, released := range []program{
-		fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, twelfthRelease, thirteenthRelease, latestRelease,
+		fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, twelfthRelease, thirteenthRelease,
+		fourteenthRelease, latestRelease,
 	} {
 		t.Run(string(released), func(t *testing.T) { testMessageRecord(t, released) })
 	}

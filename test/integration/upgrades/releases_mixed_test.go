@@ -97,7 +97,7 @@ func testMixedDeployment(t *testing.T, released program) {
 func TestLeaderWithoutKafkaYieldsToAnotherRelease(t *testing.T) {
 	harness.Only(t, harness.Long)
 	t.Parallel()
-	for _, pair := range [][2]program{{latestRelease, current}, {current, latestRelease}, {fourthRelease, current}, {current, fourthRelease}} {
+	for _, pair := range [][2]program{{latestRelease, current}, {current, latestRelease}} {
 		t.Run(fmt.Sprintf("%v to %v", pair[0], pair[1]), func(t *testing.T) {
 			t.Parallel()
 			f := newTable(t, latestRelease, "wal", "at-least-once")

@@ -46,10 +46,10 @@ func testKilledDuringModeChange(t *testing.T, released program) {
 					t.Fatalf("phase is %q, want %q", got, phase)
 				}
 
-				for _, next := range []program{current, released} {
+				for _, next := range released.turns() {
 					r.begin(t, next).Ready(t)
 					f.More(t, 200)
-					if next == current {
+					if next == current && released == latestRelease {
 						r.kill(t)
 					}
 				}
@@ -89,7 +89,7 @@ func testLockedRows(t *testing.T, released program) {
 			t.Fatal(err)
 		}
 
-		for _, next := range []program{released, current, released, current} {
+		for _, next := range []program{released, current, released.turns()[len(released.turns())-1], current} {
 			if next == current {
 				write()
 			}

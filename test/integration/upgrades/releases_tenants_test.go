@@ -55,7 +55,7 @@ func testTenantsKeepTheirSlots(t *testing.T, released program) {
 			const namesSQL = `SELECT concat_ws('; ', (SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots WHERE NOT temporary),
 				(SELECT string_agg(pubname || '=' || schemaname, ' ' ORDER BY pubname) FROM pg_publication_tables))`
 			var names string
-			for i, p := range []program{released, current, current, released} {
+			for i, p := range append([]program{released, current}, released.turns()...) {
 				if i == 2 { // the first run of the new version has no migration
 					migrate(current)
 				}

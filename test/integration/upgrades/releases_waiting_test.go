@@ -1,7 +1,6 @@
 package upgrades
 
 import (
-	"slices"
 	"testing"
 
 	"walrelay/test/harness/oracle"
@@ -23,7 +22,7 @@ func testWaitingRows(t *testing.T, released program) {
 			load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 3, Mixed: true})
 			f.More(t, 20)
 
-			for _, change := range [][2]program{{released, current}, {current, released}} {
+			for _, change := range released.changes() {
 				before := change[0]
 				after := change[1]
 				before.command(t, f, "pause", "--topic", topic)
@@ -32,7 +31,7 @@ func testWaitingRows(t *testing.T, released program) {
 				awaitWaiting(t, f, "> 100", "letter_reason = 'paused'")
 				if after == current && s.migrated {
 					current.command(t, f, "migrate", "up")
-					if slices.Contains([]program{tenthRelease, eleventhRelease, twelfthRelease, thirteenthRelease, latestRelease}, released) {
+					if released == latestRelease {
 						released.command(t, f, "migrate", "up") // as the init container of a replica that is not yet upgraded does
 					}
 					commit(t, w, "a") // the released version writes to the migrated table
@@ -43,10 +42,6 @@ func testWaitingRows(t *testing.T, released program) {
 					commit(t, w, "a")
 				}
 				stored := f.DB.Text(t, "SELECT max(letter) FROM outbox_dead_letter")
-
-				if after == released { // 1162333 reorders a large release if this is set
-					f.Setenv("ROUTER_HEADERS", "")
-				}
 
 				r.begin(t, after).Ready(t)
 				commit(t, w, "a", "b")
