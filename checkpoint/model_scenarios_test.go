@@ -269,8 +269,8 @@ func (h *scenario) checkCounts(t *rapid.T) {
 	}
 
 	got := h.tracker.Stats()
-	openTransactions := got.OpenTransactions
-	got.OpenTransactions = 0
+	openTransactions := got.openTransactions
+	got.openTransactions = 0
 	if got != want {
 		t.Fatalf("stats %+v, want %+v", got, want)
 	}

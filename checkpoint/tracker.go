@@ -199,7 +199,7 @@ type Stats struct {
 	InFlightRows     int           // produced but not acknowledged
 	InFlightBytes    int64
 	Unsettled        int // published or dead-lettered, but not yet marked or deleted
-	OpenTransactions int // fully or partly received, and not settled
+	openTransactions int // fully or partly received, and not settled
 }
 
 // Stats returns the current counters. They are not read atomically as a group.
@@ -213,9 +213,9 @@ func (t *Tracker) Stats() Stats {
 	t.advanceLocked()
 	s.SettledLSN = t.mu.confirmable
 
-	s.OpenTransactions = t.mu.txns.len()
+	s.openTransactions = t.mu.txns.len()
 	if t.mu.open {
-		s.OpenTransactions++
+		s.openTransactions++
 	}
 	return s
 }

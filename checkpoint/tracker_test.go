@@ -41,7 +41,7 @@ func TestBoundedMemoryOfEmptyAndForeign(t *testing.T) {
 	if rows, _ := tracker.Available(); rows != 1 {
 		t.Errorf("bounded memory: room for %d rows, want 1", rows)
 	}
-	if n := tracker.Stats().OpenTransactions; n != 2 {
+	if n := tracker.Stats().openTransactions; n != 2 {
 		t.Errorf("bounded memory: %d transactions are queued, want 2", n)
 	}
 

@@ -37,7 +37,7 @@ type ShapeError struct {
 	Found    string // the column's type or, if it is missing, the published columns
 	Want     string // the supported types
 	Missing  bool
-	Optional bool
+	optional bool
 }
 
 func (e *ShapeError) Error() string {
@@ -48,7 +48,7 @@ func (e *ShapeError) Error() string {
 	}
 
 	hint := "map another column with " + e.Variable
-	if e.Optional {
+	if e.optional {
 		hint += ", or set it to \"-\" to ignore this optional column"
 	}
 
@@ -73,12 +73,12 @@ var (
 // MalformedError reports a message that is not valid in pgoutput protocol version 1.
 type MalformedError struct {
 	Kind   Kind // 0 for an empty message
-	Offset int  // counts from the kind byte
+	offset int  // counts from the kind byte
 	What   string
 }
 
 func (e *MalformedError) Error() string {
-	return fmt.Sprintf("decode %s at byte %d: %s", e.Kind, e.Offset, e.What)
+	return fmt.Sprintf("decode %s at byte %d: %s", e.Kind, e.offset, e.What)
 }
 
 var errEmpty = &MalformedError{What: "the message is empty"}

@@ -49,9 +49,9 @@ type addedColumn struct {
 	text string
 }
 
-// ErrUnknownField is the cause of a RowError for a logical message that has a field without a column,
+// errUnknownField is the cause of a RowError for a logical message that has a field without a column,
 // and lacks the field of a column that it needs. That column may have been renamed, so it cannot be read as NULL.
-var ErrUnknownField = errors.New("is missing, and the message has a field that is not a column")
+var errUnknownField = errors.New("is missing, and the message has a field that is not a column")
 
 var (
 	errNotObject = errors.New("the message is not a JSON object")
@@ -142,7 +142,7 @@ func (f *messageFields) parse(content []byte) (column string, err error) {
 	}
 
 	if i := slices.Index(f.missing, true); err == nil && f.unknown != nil && i >= 0 {
-		return f.columns[i].Name, fmt.Errorf("%w: %.80s", ErrUnknownField, f.unknown)
+		return f.columns[i].Name, fmt.Errorf("%w: %.80s", errUnknownField, f.unknown)
 	}
 
 	return column, err

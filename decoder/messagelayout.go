@@ -149,7 +149,7 @@ func (f *messageFields) addLater(i int, initial InitialValue, unknown string) {
 	var problem error
 	switch {
 	case unknown != "":
-		problem = fmt.Errorf("%w: %.80q", ErrUnknownField, unknown)
+		problem = fmt.Errorf("%w: %.80q", errUnknownField, unknown)
 	case initial.Unknown, initial.Text == nil && f.required[i]:
 		problem = errors.New("was added after outbox_emit was generated, so its value is unknown: run walrelay migrate up --functions")
 	case initial.Text != nil:

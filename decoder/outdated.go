@@ -26,7 +26,7 @@ func (d *Decoder) adapt(id uint32, published []Column) relation {
 	for _, problem := range rel.problems {
 		// A missing optional column is read as NULL, unless some old column has no current
 		// counterpart: that could be the missing column under its former name.
-		if shape := problem.(*ShapeError); rel.rowShapeErr == nil && (!shape.Missing || !shape.Optional || unmatched) {
+		if shape := problem.(*ShapeError); rel.rowShapeErr == nil && (!shape.Missing || !shape.optional || unmatched) {
 			rel.rowShapeErr = shape
 		}
 	}

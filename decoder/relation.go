@@ -108,7 +108,7 @@ func (d *Decoder) describe(id uint32, columns []Column) relation {
 			found = d.typeName(columns[i].TypeOID)
 		}
 		rel.problems = append(rel.problems, &ShapeError{Table: d.table, Column: name, Variable: need.variable,
-			Want: need.want, Optional: !need.required, Missing: at.slot < 0, Found: found})
+			Want: need.want, optional: !need.required, Missing: at.slot < 0, Found: found})
 	}
 
 	for mapping := range colCount {

@@ -40,7 +40,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 	}
 	defer s.finish(p, info)
 
-	s.Shared.Log.Info("publishing the initial snapshot", "table", s.Outbox.Table.String())
+	s.Shared.Log.Info("publishing the initial snapshot", "table", s.outbox.Table.String())
 	began := time.Now()
 	before := s.Shared.Settled.Rows
 

@@ -85,8 +85,8 @@ type State struct {
 	Phase Phase
 	Since time.Time
 	Heard time.Time // when the last message arrived from the server
-	Told  time.Time // when the last status update was sent
-	Full  bool      // the in-flight limit is reached, so the stream is not being read
+	told  time.Time // when the last status update was sent
+	full  bool      // the in-flight limit is reached, so the stream is not being read
 
 	received pglogrepl.LSN // as of Told
 	tracker  *checkpoint.Tracker
@@ -157,7 +157,7 @@ func (src *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) 
 // Received returns the LSN up to which the stream had been read at a recent time.
 func (src *Source) Received() (pglogrepl.LSN, time.Time) {
 	current := src.state.Load()
-	return current.received, current.Told
+	return current.received, current.told
 }
 
 // State returns the current state.
@@ -201,10 +201,10 @@ func (src *Source) Ready() error {
 	case PhaseStandby, PhaseCopying:
 		return nil
 	case PhaseStreaming:
-		if silent := now.Sub(current.Told); silent > src.cfg.StatusInterval+walsender.WriteTimeout {
+		if silent := now.Sub(current.told); silent > src.cfg.StatusInterval+walsender.WriteTimeout {
 			return fmt.Errorf("no status update was sent to PostgreSQL for %v", silent.Round(time.Second))
 		}
-		if silent := now.Sub(current.Heard); silent > 2*minSenderTimeout && !current.Full {
+		if silent := now.Sub(current.Heard); silent > 2*minSenderTimeout && !current.full {
 			return fmt.Errorf("no message from PostgreSQL for %v", silent.Round(time.Second))
 		}
 		return nil

@@ -25,7 +25,7 @@ func (s *session) stream(abortCtx context.Context) error {
 		next.Phase = PhaseStreaming
 		next.Since = now
 		next.Heard = now
-		next.Told = now
+		next.told = now
 		next.tracker = s.tracker
 	})
 

@@ -64,7 +64,7 @@ func TestClassifyOtherErrors(t *testing.T) {
 		{errors.New("something else"), Session},
 		{ErrPending, Session},
 		{&RowError{Topic: "t", Reason: NoKey, Err: errors.New("no key")}, Row},
-		{&TopicError{Topic: "t", Err: kerr.ClusterAuthorizationFailed}, Topic},
+		{&TopicError{topic: "t", Err: kerr.ClusterAuthorizationFailed}, Topic},
 		{fmt.Errorf("init: %w", kerr.ClusterAuthorizationFailed), Fatal},
 		{fmt.Errorf("init: %w", kerr.SaslAuthenticationFailed), Session}, // only connectivity makes it fatal
 	} {

@@ -39,15 +39,15 @@ func (e *RowError) DeadLetter() (topic, code string) { return e.Topic, string(e.
 // A TopicError means that a topic has been unwritable for KAFKA_UNKNOWN_TOPIC_WAIT. Produce returns
 // it for every record of the topic until a background lookup finds the topic fixed.
 type TopicError struct {
-	Topic  string
-	Remedy string // the suggested fix
+	topic  string
+	remedy string // the suggested fix
 	Err    error  // the broker's error
 }
 
 func (e *TopicError) Error() string {
-	return fmt.Sprintf("topic %q cannot be written to: %v: %s", e.Topic, e.Err, e.Remedy)
+	return fmt.Sprintf("topic %q cannot be written to: %v: %s", e.topic, e.Err, e.remedy)
 }
 func (e *TopicError) Unwrap() error { return e.Err }
 
 // DeadLetter returns the topic and the error code to store with the dead letter.
-func (e *TopicError) DeadLetter() (topic, code string) { return e.Topic, "topic" }
+func (e *TopicError) DeadLetter() (topic, code string) { return e.topic, "topic" }

@@ -126,7 +126,7 @@ func TestQueueFailsInOrderAfterTimeout(t *testing.T) {
 	}
 
 	token-- // this record was not accepted
-	if te, ok := errors.AsType[*TopicError](err); !ok || te.Topic != topic {
+	if te, ok := errors.AsType[*TopicError](err); !ok || te.topic != topic {
 		t.Fatalf("got %v", err)
 	}
 
@@ -284,7 +284,7 @@ func TestDeniedTopicTimesOut(t *testing.T) {
 
 	p.acks.wait(t, 6)
 	for i, token := range p.acks.order {
-		if te, ok := errors.AsType[*TopicError](p.acks.err[token]); token != uint64(i) || i > 0 && !(ok && strings.Contains(te.Remedy, "Write")) {
+		if te, ok := errors.AsType[*TopicError](p.acks.err[token]); token != uint64(i) || i > 0 && !(ok && strings.Contains(te.remedy, "Write")) {
 			t.Errorf("result %d is for token %d: %v", i, token, p.acks.err[token])
 		}
 	}

@@ -83,7 +83,7 @@ func TestBrokerRejectsTopicConfig(t *testing.T) {
 		c.UnknownTopicWait = 200 * time.Millisecond
 	})
 	err := p.try(0, router.Record{Topic: name(t, "new"), Key: []byte("k")})
-	if te, ok := errors.AsType[*TopicError](err); !ok || !strings.Contains(te.Remedy, "KAFKA_TOPIC_CONFIG") {
+	if te, ok := errors.AsType[*TopicError](err); !ok || !strings.Contains(te.remedy, "KAFKA_TOPIC_CONFIG") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -73,7 +73,7 @@ func TestMissingTopicTimesOutAndRecovers(t *testing.T) {
 	began := time.Now()
 	err := p.try(0, router.Record{Topic: topic, Key: []byte("k")})
 	te, ok := errors.AsType[*TopicError](err)
-	if !ok || te.Topic != topic || !errors.Is(err, kerr.UnknownTopicOrPartition) || !strings.Contains(err.Error(), "KAFKA_TOPIC_CREATE=true") {
+	if !ok || te.topic != topic || !errors.Is(err, kerr.UnknownTopicOrPartition) || !strings.Contains(err.Error(), "KAFKA_TOPIC_CREATE=true") {
 		t.Fatalf("got %v", err)
 	}
 	if waited := time.Since(began); waited < 300*time.Millisecond {
@@ -146,7 +146,7 @@ func TestWriteToTopicNotAllowed(t *testing.T) {
 	}
 
 	te, ok := errors.AsType[*TopicError](err)
-	if !ok || !strings.Contains(te.Remedy, "Write") {
+	if !ok || !strings.Contains(te.remedy, "Write") {
 		t.Fatalf("got %v", err)
 	}
 	if token > 5 || time.Since(began) < 500*time.Millisecond {
