@@ -135,7 +135,7 @@ fuzz: ## Run each fuzz target: make fuzz FOR=1m
 
 .PHONY: settings
 settings: ## Regenerate the tables in docs/reference/configuration.md
-	$(GO) test ./internal/app/config -run TestSettingsDocIsCurrent -update
+	$(GO) test ./config -run TestSettingsDocIsCurrent -update
 
 .PHONY: metrics
 metrics: ## Regenerate docs/reference/metrics.md

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/searchpath"
+	"walrelay/postgres/searchpath"
 )
 
 // ProbeSQL returns the change that a Settler makes, for the rows that an SQL condition selects, whether or not they are

@@ -7,9 +7,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/searchpath"
-	"walrelay/internal/store/deadletter/writesql"
 	"walrelay/outbox"
+	"walrelay/postgres/deadletter/writesql"
+	"walrelay/postgres/searchpath"
 )
 
 func (s *Settler) deadLetterSQL() writesql.Builder {

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/conn/searchpath"
 	"walrelay/outbox"
+	"walrelay/postgres/searchpath"
 )
 
 // If the outbox has no event id, the dead-letter table is unique on the row id alone, and earlier

@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/searchpath"
-	"walrelay/internal/conn/statement"
 	"walrelay/outbox"
+	"walrelay/postgres/searchpath"
+	"walrelay/postgres/statement"
 )
 
 // Outcome is the result of trying to settle a row.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 	"walrelay/outbox"
 )
 

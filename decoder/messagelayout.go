@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 )
 
 // The first field of a message from outbox_emit has an empty name, and describes the others as a Relation

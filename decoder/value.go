@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 	"walrelay/outbox"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/format/identity"
+	"walrelay/outbox/identity"
 )
 
 // deadLetter is a row of inbox_dead_letter.

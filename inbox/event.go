@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/format/identity"
+	"walrelay/outbox/identity"
 )
 
 // Event is a record that walrelay published.

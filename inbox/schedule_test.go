@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 )
 
 func TestSchedule(t *testing.T) {

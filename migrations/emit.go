@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
+	"walrelay/postgres"
 )
 
 const (

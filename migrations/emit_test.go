@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/slot"
+	"walrelay/postgres/slot"
 	"walrelay/test/harness"
 	"walrelay/test/staterow"
 )

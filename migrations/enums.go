@@ -7,10 +7,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/deadletter/writesql"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/deadletter/writesql"
+	"walrelay/postgres/searchpath"
 )
 
 // convertEnumsBlock returns the statement that converts the enum columns of an empty dead-letter table to text. It reads

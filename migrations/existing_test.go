@@ -12,10 +12,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/table"
 )
 
 const existingTable = `create table outbox (id bigint generated always as identity primary key, event_id uuid not null default gen_random_uuid(),

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
-	"walrelay/internal/store/rowstatus"
+	"walrelay/internal/rowstatus"
 	"walrelay/outbox"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
+	"walrelay/postgres"
+	"walrelay/postgres/searchpath"
 )
 
 // relaxedHeadersCheck is the constraint of a new table, as a format string. Releases up to 271a17e5 created a strict one,

@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 	"walrelay/test/harness"
 )
 

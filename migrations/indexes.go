@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
 )
 
 // planIndexes leaves the indexes of the dead-letter table to its owner, if this role cannot create them. That is so if

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // The relay of an earlier release has created the dead-letter table itself, and the service's role runs the migrations.

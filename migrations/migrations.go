@@ -25,9 +25,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 //go:embed *.sql functions/*.sql

@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
+	"walrelay/postgres"
+	"walrelay/postgres/searchpath"
 )
 
 // publicationVersion is the migration that creates the publication.

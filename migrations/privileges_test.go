@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // explainsOnce checks that an error reports a missing privilege once, with a fix.

@@ -6,9 +6,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/store/catalog"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/state"
+	"walrelay/postgres/catalog"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/state"
 )
 
 // planRepair makes the migration of one of the relay's own objects pending again if the object is

@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
+	"walrelay/postgres"
 )
 
 // unsafeBody matches the bodies that the releases up to c500494d generated. They declare a variable of

@@ -14,9 +14,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 	"walrelay/test/harness"
 )
 

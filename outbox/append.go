@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/store/rowstatus"
+	"walrelay/internal/rowstatus"
 )
 
 // Draft is an event to append. The table's defaults supply the row id and the creation time.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"walrelay/internal/base/size"
+	"walrelay/internal/size"
 )
 
 // Notify selects whether LISTEN/NOTIFY wakes the source between polls.

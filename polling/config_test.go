@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"walrelay/internal/base/size"
+	"walrelay/internal/size"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -6,8 +6,8 @@ import (
 	"math"
 	"time"
 
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/postgres/table"
 )
 
 // recheckInterval is how often one range below the floor is read; see table.Outbox.RecheckFloor.

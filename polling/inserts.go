@@ -10,11 +10,11 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/statement"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/state"
+	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
+	"walrelay/postgres/statement"
 )
 
 const (

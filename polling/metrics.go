@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 type metrics struct {

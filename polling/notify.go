@@ -9,9 +9,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // probeLimit is how long the session waits for its own test notification.

@@ -5,11 +5,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/statement"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/retry"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/delivery/retry"
+	"walrelay/postgres"
+	"walrelay/postgres/statement"
+	"walrelay/postgres/table"
 )
 
 // RetryDeadLetters applies retry and discard requests, publishes the dead letters that they

@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // Snapshot publishes the remaining rows of an initial snapshot without changing the outbox. next

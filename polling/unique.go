@@ -8,9 +8,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // uniqueGuard halts the relay at pending rows that have the same keys, in a table that does not prevent that. It checks a batch

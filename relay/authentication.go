@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/base/rotation"
+	"walrelay/internal/rotation"
 )
 
 // authGrace distinguishes a password rotation from credentials that never worked.

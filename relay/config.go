@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/base/size"
-	"walrelay/internal/store/shard"
+	"walrelay/internal/size"
+	"walrelay/postgres/shard"
 	"walrelay/router"
 )
 

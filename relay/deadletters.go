@@ -6,8 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
 )
 
 // explainTypeMismatch returns an error with a remedy if a session has failed because a migration has changed the type of an id

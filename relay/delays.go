@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/topicdelay"
+	"walrelay/internal/timing"
+	"walrelay/sink/topicdelay"
 )
 
 const delayLogInterval = time.Minute

@@ -1,8 +1,8 @@
 package relay
 
 import (
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
+	"walrelay/postgres"
 )
 
 // Errors that [Relay.Run] may return. Match pointers to them with [errors.As].

@@ -4,11 +4,11 @@ import (
 	"context"
 	"time"
 
-	"walrelay/internal/conn/clusterid"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/monitor"
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/relay/monitor"
 	"walrelay/sink"
+	"walrelay/sink/clusterid"
 )
 
 // host is the Host of a relay, and all else that differs between a dedicated and a pooled table. New

@@ -3,9 +3,9 @@ package relay
 import (
 	"context"
 
-	"walrelay/internal/base/panics"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/pool"
+	"walrelay/internal/panics"
+	"walrelay/polling/pool"
+	"walrelay/postgres"
 )
 
 // Member connects a relay to the supervisor of a process that runs several. The zero value is a

@@ -6,10 +6,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
 	"walrelay/migrations"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // CheckPrefix returns the error, if any, with which a relay refuses to start because it would skip the

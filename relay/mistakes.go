@@ -1,8 +1,8 @@
 package relay
 
 import (
-	"walrelay/internal/base/logonce"
-	"walrelay/internal/store/table"
+	"walrelay/internal/logonce"
+	"walrelay/postgres/table"
 )
 
 // warnOfUnknownColumns logs each setting that names a missing optional column.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/internal/base/panics"
+	"walrelay/internal/panics"
 )
 
 // Monitor samples the backlog and the slot on a separate connection until ctx is cancelled. Run does

@@ -9,20 +9,20 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/base/logonce"
-	"walrelay/internal/base/panics"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/engine/maintenance"
-	"walrelay/internal/engine/monitor"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/internal/logonce"
+	"walrelay/internal/panics"
 	"walrelay/polling"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+	"walrelay/relay/maintenance"
+	"walrelay/relay/monitor"
 	"walrelay/replication"
+	"walrelay/replication/slotlifecycle"
 	"walrelay/sink"
 )
 
@@ -209,7 +209,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 
 // enableStreaming creates the keeper of the slot and the source that streams from it.
 func (s *sources) enableStreaming(o Options) (err error) {
-	s.keeper = handover.New(handover.Options{
+	s.keeper = slotlifecycle.New(slotlifecycle.Options{
 		Shared: s.shared, Names: s.slots.Names, ExistingRows: s, Registry: o.Registry,
 		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: s.mode == Auto,
 	})

@@ -7,9 +7,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 	"walrelay/polling"
+	"walrelay/postgres"
 	"walrelay/replication"
 	"walrelay/router"
 	"walrelay/sink"

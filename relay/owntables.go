@@ -11,13 +11,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/catalog"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
 	"walrelay/migrations"
+	"walrelay/postgres"
+	"walrelay/postgres/catalog"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // ownTables creates walrelay_state and the dead-letter table if they are missing, and reports if

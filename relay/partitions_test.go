@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/conn/topicdelay"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
+	"walrelay/sink/topicdelay"
 )
 
 // A transaction with rejected records cannot be aborted either, so dead letters would only delay the recovery.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 const (

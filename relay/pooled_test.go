@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/test/pgfake"
 	"walrelay/test/pgfake/memnet"
 )

@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/table"
 	"walrelay/router"
 	"walrelay/sink"
 )

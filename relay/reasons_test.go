@@ -11,11 +11,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/decoder"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 func TestHelpListsEveryRestartReason(t *testing.T) {
-	source, err := os.ReadFile("../internal/engine/delivery/restart.go")
+	source, err := os.ReadFile("../delivery/restart.go")
 	if err != nil {
 		t.Fatal(err)
 	}

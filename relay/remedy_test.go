@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/decoder"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 func TestSlotDropIsAdvisedOnlyForAnErrorInTheWAL(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/reshard"
+	"walrelay/delivery"
+	"walrelay/relay/reshard"
 	"walrelay/sink"
 )
 

@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/shard"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // resumeCheckInterval applies while the result depends on the backlog, or is a refusal.

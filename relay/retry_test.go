@@ -13,8 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
+	"walrelay/postgres"
 )
 
 // A persistent decoding error must be distinguished from a server restart.

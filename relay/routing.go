@@ -9,11 +9,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/logonce"
-	"walrelay/internal/conn/clusterid"
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/internal/logonce"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+	"walrelay/sink/clusterid"
 )
 
 // A relay compares its settings with the stored ones as a new leader and as a standby. A difference only causes a

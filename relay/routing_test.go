@@ -3,7 +3,7 @@ package relay
 import (
 	"testing"
 
-	"walrelay/internal/store/state"
+	"walrelay/postgres/state"
 )
 
 func TestDifferenceFromTheLeaderNeedsTwoObservations(t *testing.T) {

@@ -5,10 +5,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // warnOfSlot logs once that the slot of this outbox retains WAL which the relay will not read.

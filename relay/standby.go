@@ -10,11 +10,11 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 const (

@@ -1,6 +1,6 @@
 package relay
 
-import "walrelay/internal/engine/monitor"
+import "walrelay/relay/monitor"
 
 // Status is the state of a relay, as served by the status page and walrelay status --json.
 type Status = monitor.Status

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 // lastSession is how the session ended that a shutdown has interrupted or followed.

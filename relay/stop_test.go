@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 func TestStop(t *testing.T) {

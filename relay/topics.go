@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/topicdelay"
-	"walrelay/internal/store/deadletter"
+	"walrelay/internal/timing"
+	"walrelay/postgres/deadletter"
+	"walrelay/sink/topicdelay"
 )
 
 const (

@@ -2,7 +2,7 @@ package relay
 
 import (
 	"walrelay/checkpoint"
-	"walrelay/internal/base/size"
+	"walrelay/internal/size"
 )
 
 const (

@@ -3,7 +3,7 @@ package relay
 import (
 	"testing"
 
-	"walrelay/internal/base/size"
+	"walrelay/internal/size"
 )
 
 func TestWindowBytes(t *testing.T) {

@@ -8,10 +8,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/leader"
+	"walrelay/delivery"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/leader"
 )
 
 // A leader that cannot reach Kafka yields to a standby that can:

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 // After a batch of dead letters, the stream runs for as long as the batch took, within these bounds.

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // distance adapts settling to a server that is far away. A batch costs several round trips, so

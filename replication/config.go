@@ -9,9 +9,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/size"
-	"walrelay/internal/store/slot"
+	"walrelay/internal/size"
 	"walrelay/outbox"
+	"walrelay/postgres/slot"
 )
 
 // Config holds the REPLICATION_* settings.

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
 )
 
 // The stream reports an LSN to PostgreSQL only after the settle goroutine has approved it, which

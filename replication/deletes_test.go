@@ -10,12 +10,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/walsender"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/table"
+	"walrelay/postgres/walsender"
+	"walrelay/replication/slotlifecycle"
 )
 
 // markingScope returns the scope of a session with the default settings, whose relay may have seen the application delete a row.
@@ -23,7 +23,7 @@ func markingScope(deletes bool) (*scope, *checkpoint.Tracker) {
 	names := slot.NewNames("walrelay", "walrelay")
 	src := &Source{Outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
 	shared := &delivery.Shared{Outbox: &src.Outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
-	src.keeper = handover.New(handover.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
+	src.keeper = slotlifecycle.New(slotlifecycle.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
 	src.keeper.ObserveDeletes(deletes)
 	x := &scope{source: src, outbox: &src.Outbox, shared: shared, admission: delivery.Admission{HasState: true}}
 	return x, checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})
@@ -33,7 +33,7 @@ func TestUndecodableRowNeedsAnOperatorIfRowsAreDeleted(t *testing.T) {
 	for _, deletes := range []bool{false, true} {
 		scope, tracker := markingScope(deletes)
 		err := (&session{scope: scope, tracker: tracker, assembler: new(walsender.Assembler)}).streamError(&pgconn.PgError{Code: "22021"})
-		if errors.As(err, new(*postgres.ModeError)) != deletes || errors.As(err, new(*handover.Undecodable)) == deletes {
+		if errors.As(err, new(*postgres.ModeError)) != deletes || errors.As(err, new(*slotlifecycle.Undecodable)) == deletes {
 			t.Errorf("with deletes=%v: %T: %v", deletes, err, err)
 		}
 	}

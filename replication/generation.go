@@ -11,9 +11,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres/table"
 )
 
 // reusedIDs distinguishes events that have the same row id because the id sequence was restarted. A

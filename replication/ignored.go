@@ -1,8 +1,8 @@
 package replication
 
 import (
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres/table"
 )
 
 // countIgnored counts a row that was inserted as not pending, unless an earlier session has read it. If the relay's own

@@ -6,7 +6,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 	"walrelay/outbox"
 )
 

@@ -9,15 +9,15 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
+	"walrelay/delivery"
+	"walrelay/replication/slotlifecycle"
 )
 
 // timedSession acknowledges events as a streaming session does.
 type timedSession struct{ *session }
 
 func newTimedSession(tb testing.TB) timedSession {
-	x := &session{scope: &scope{source: &Source{keeper: new(handover.Keeper)}}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
+	x := &session{scope: &scope{source: &Source{keeper: new(slotlifecycle.Keeper)}}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
 	x.source.metrics = newMetrics(prometheus.NewRegistry(), x.source)
 	x.window = &delivery.Window{Tracker: x.tracker}
 	if err := x.tracker.Open(1, 1); err != nil {

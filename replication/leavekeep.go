@@ -7,11 +7,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/table"
 )
 
 // The first leader with mark after one with keep marks what it streams, and also the rows that keep has published. It

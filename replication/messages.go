@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 // With REPLICATION_MESSAGE_PREFIX, the decoder turns logical messages into rows. They take the path of

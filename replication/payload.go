@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/decoder"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 	"walrelay/outbox"
 )
 

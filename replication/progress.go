@@ -7,9 +7,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/state"
+	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres/state"
 )
 
 // progress schedules the writes of state.Progress. It belongs to the settle goroutine.

@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/walsender"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/slot"
+	"walrelay/delivery"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/walsender"
 )
 
 // Sessions use pgoutput protocol 2, with which PostgreSQL does not spill large transactions to disk,

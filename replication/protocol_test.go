@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/store/slot"
+	"walrelay/postgres/slot"
 )
 
 func TestProtocolChoice(t *testing.T) {

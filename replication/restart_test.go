@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 func TestDeliberateRestartsAreNotConnectionFailures(t *testing.T) {

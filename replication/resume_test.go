@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/state"
 	"walrelay/outbox"
+	"walrelay/postgres/state"
 )
 
 func TestPlanResume(t *testing.T) {

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/slot"
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/slot"
 )
 
 // runPeriodic checks the server if that is due, and acts on the result of the reconciliation scan.

@@ -15,13 +15,13 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/base/panics"
-	"walrelay/internal/conn/walsender"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/internal/panics"
 	"walrelay/outbox"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/table"
+	"walrelay/postgres/walsender"
+	"walrelay/replication/slotlifecycle"
 )
 
 const (
@@ -85,8 +85,8 @@ type session struct {
 
 	// Shared by the goroutines.
 	tracker   *checkpoint.Tracker
-	resume    *resumeState      // which rows of the stream are on Kafka
-	overlap   *handover.Overlap // which were polled
+	resume    *resumeState           // which rows of the stream are on Kafka
+	overlap   *slotlifecycle.Overlap // which were polled
 	approval  approval
 	signals   signals
 	ids       *reusedIDs // nil unless row ids are reusable

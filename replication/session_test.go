@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 func TestDisconnectDuringASimpleQueryIsSilent(t *testing.T) {

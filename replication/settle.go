@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/base/panics"
-	"walrelay/internal/base/timing"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
+	"walrelay/delivery"
+	"walrelay/internal/panics"
+	"walrelay/internal/timing"
+	"walrelay/replication/slotlifecycle"
 )
 
 const (
@@ -42,7 +42,7 @@ type settling struct {
 	tracker        *checkpoint.Tracker
 	resume         *resumeState
 	approval       *approval
-	overlap        *handover.Overlap
+	overlap        *slotlifecycle.Overlap
 	ids            *reusedIDs
 	updates        *updateCheck
 	firstLive      *atomic.Uint64 // session.firstLive
@@ -56,7 +56,7 @@ type settling struct {
 	// Owned by the settle goroutine.
 	sql       *pgx.Conn
 	notified  *bool // an operator request has arrived on sql
-	watcher   *handover.Watcher
+	watcher   *slotlifecycle.Watcher
 	progress  progress
 	pace      settlePace
 	distance  distance

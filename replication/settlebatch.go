@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
+	"walrelay/postgres"
 )
 
 // settleBatch marks or deletes the rows of a batch, and writes its dead letters. The order of its steps matters:

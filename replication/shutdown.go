@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/walsender"
-	"walrelay/internal/store/slot"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/walsender"
 )
 
 // shutDown ends the session gracefully. Callers prefer a transaction boundary, because only whole

@@ -25,20 +25,20 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/walsender"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+	"walrelay/postgres/walsender"
+	"walrelay/replication/slotlifecycle"
 )
 
 // Options configure a Source.
 type Options struct {
 	Config   Config
 	Shared   *delivery.Shared
-	Keeper   *handover.Keeper // provides the slot
+	Keeper   *slotlifecycle.Keeper // provides the slot
 	Registry prometheus.Registerer
 
 	Sweep    time.Duration // interval of the reconciliation scan; 0 disables it
@@ -54,7 +54,7 @@ type Source struct {
 	cfg        Config
 	Outbox     table.Outbox
 	Shared     *delivery.Shared
-	keeper     *handover.Keeper
+	keeper     *slotlifecycle.Keeper
 	stateTable state.Table
 	metrics    *metrics
 	state      atomic.Pointer[State]

@@ -14,12 +14,12 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/walsender"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/table"
+	"walrelay/postgres/walsender"
+	"walrelay/replication/slotlifecycle"
 )
 
 // startup is a session before it streams, while its replication connection still accepts SQL.
@@ -32,9 +32,9 @@ type startup struct {
 
 	formerDeadLetters bool // the relay halts, but the dead-letter table may have rows
 
-	handover *handover.Start
-	slot     handover.Origin
-	watcher  *handover.Watcher
+	handover *slotlifecycle.Start
+	slot     slotlifecycle.Origin
+	watcher  *slotlifecycle.Watcher
 
 	// The disk guard runs from the time that the session has a slot until it streams.
 	hasSlot   atomic.Bool
@@ -68,7 +68,7 @@ func (su *startup) open(ctx context.Context) (err error) {
 	}
 
 	su.handover, err = su.source.keeper.Start(ctx,
-		handover.Leader{SQL: su.sql, Repl: su.repl, Info: su.info, OnSnapshot: func() { su.source.setPhase(PhaseCopying) }})
+		slotlifecycle.Leader{SQL: su.sql, Repl: su.repl, Info: su.info, OnSnapshot: func() { su.source.setPhase(PhaseCopying) }})
 	if err != nil {
 		return err
 	}

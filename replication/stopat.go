@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 )
 
 // reachedStop reports whether the stream ends before a commit or keepalive at this LSN.

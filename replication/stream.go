@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/decoder"
-	"walrelay/internal/conn/walsender"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
+	"walrelay/delivery"
+	"walrelay/postgres/walsender"
+	"walrelay/replication/slotlifecycle"
 )
 
 // stream reads, publishes and confirms until the session ends.
@@ -42,7 +42,7 @@ func (s *session) stream(abortCtx context.Context) error {
 // endStream finishes what it can after the error that has stopped the stream, and returns the session's result.
 func (s *session) endStream(abortCtx context.Context, err error) error {
 	var poison *delivery.PoisonError
-	var skip *handover.Undecodable
+	var skip *slotlifecycle.Undecodable
 	switch {
 	case s.haltsAtRejection():
 		return cmp.Or(s.window.Failure(), s.drain(drainTimeout)) // advancing the slot past it would leave earlier rows pending

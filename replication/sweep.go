@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // sweepRows limits the rows of one round of the reconciliation scan (sweep).

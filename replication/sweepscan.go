@@ -6,9 +6,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // sweepPosition is the progress of the reconciliation scan through a table that has no index on

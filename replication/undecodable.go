@@ -8,10 +8,10 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/store/state"
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
+	"walrelay/replication/slotlifecycle"
 )
 
 // streamError classifies an error with which the server has ended the stream.
@@ -19,7 +19,7 @@ func (s *session) streamError(err error) error {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	recoverable := s.admission.HasState && !s.source.keeper.WALOnly()
 	skip := func(cause string, to pglogrepl.LSN) error {
-		return &handover.Undecodable{Gap: state.Gap{Cause: cause, To: to}, ServerStarted: s.origin.serverStarted, Err: err}
+		return &slotlifecycle.Undecodable{Gap: state.Gap{Cause: cause, To: to}, ServerStarted: s.origin.serverStarted, Err: err}
 	}
 	switch {
 	case !ok:
@@ -68,7 +68,7 @@ func (s *session) encodingRemedy(to pglogrepl.LSN) string {
 
 // drainBefore publishes and settles the events before the undecodable WAL. Only if that succeeds
 // may the next session advance the slot past it.
-func (s *session) drainBefore(u *handover.Undecodable) error {
+func (s *session) drainBefore(u *slotlifecycle.Undecodable) error {
 	err := s.drain(drainTimeout)
 	u.Gap.From = s.tracker.Confirmable()
 	if s.tracker.InFlight() == 0 && s.tracker.Unsettled() == 0 && u.Gap.From < u.Gap.To {

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 const sharedIDLogInterval = time.Minute

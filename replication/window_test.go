@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 	"walrelay/outbox"
 )
 

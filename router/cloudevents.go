@@ -9,9 +9,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/format/identity"
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 )
 
 // cloudEvents implements the Kafka protocol binding of CloudEvents 1.0. In binary mode the

@@ -12,8 +12,8 @@ import (
 	cloudevent "github.com/cloudevents/sdk-go/v2/event"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/format/identity"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 )
 
 // message adapts a record to the binding.Message interface of the CloudEvents SDK.

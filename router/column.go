@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/base/spelling"
+	"walrelay/internal/spelling"
 	"walrelay/outbox"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/format/identity"
+	"walrelay/outbox/identity"
 )
 
 // Config defines the topic and format of records.

@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"time"
 
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 )
 
 const day = 24 * time.Hour

@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/format/identity"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 )
 
 // debezium reproduces the records of Debezium's outbox event router. Like Debezium, it ignores the

@@ -3,7 +3,7 @@ package router
 import (
 	"bytes"
 
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 )
 
 // document is a JSON parse tree. Its node slice is reused between documents.

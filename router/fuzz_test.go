@@ -9,8 +9,8 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"walrelay/internal/format/identity"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 )
 
 // FuzzRoute checks that Route never panics, returns only valid topics, and does not alias the

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 
 	"walrelay/outbox"
 )

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/format/identity"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 )
 
 // NewForTable is like New, for the events of one outbox table. If an event id is not a UUID, the

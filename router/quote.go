@@ -10,7 +10,7 @@ import (
 	"unicode/utf16"
 	"unicode/utf8"
 
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 )
 
 // appendQuoted appends text as a JSON string the way Kafka Connect does. Characters above U+FFFF

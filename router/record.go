@@ -5,9 +5,9 @@ import (
 	"time"
 	"unsafe"
 
-	"walrelay/internal/format/identity"
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 )
 
 // A reused record keeps only small buffers. Otherwise each pooled record would retain the memory of

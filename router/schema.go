@@ -1,6 +1,6 @@
 package router
 
-import "walrelay/internal/format/textscan"
+import "walrelay/internal/textscan"
 
 // appendSchema appends an inferred schema in JsonConverter's format. It omits the closing brace so
 // that the caller can add a field name. e.path[from:] is the struct's name, empty within nested arrays.

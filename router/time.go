@@ -3,7 +3,7 @@ package router
 import (
 	"time"
 
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 )
 
 // parseTime parses a date, timestamp or timestamptz in DateStyle ISO or RFC 3339. A time without an

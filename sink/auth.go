@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/conn/kafkaauth"
+	"walrelay/sink/auth"
 )
 
 // The settings for TLS and SASL. Package kafkaauth implements them.
@@ -61,12 +61,12 @@ func (c OAuthConfig) Validate() []error { return c.auth().Validate() }
 // certificates and tokens.
 func (c Config) Connect(log *slog.Logger) ([]kgo.Opt, error) { return c.auth().Options(log) }
 
-func (c *Config) auth() *kafkaauth.Config {
-	return &kafkaauth.Config{TLS: c.TLS.auth(), SASL: c.SASL.auth()}
+func (c *Config) auth() *auth.Config {
+	return &auth.Config{TLS: c.TLS.auth(), SASL: c.SASL.auth()}
 }
 
-func (c TLSConfig) auth() kafkaauth.TLSConfig {
-	return kafkaauth.TLSConfig{
+func (c TLSConfig) auth() auth.TLSConfig {
+	return auth.TLSConfig{
 		Enabled:    c.Enabled,
 		CAFile:     c.CAFile,
 		CertFile:   c.CertFile,
@@ -77,18 +77,18 @@ func (c TLSConfig) auth() kafkaauth.TLSConfig {
 	}
 }
 
-func (c SASLConfig) auth() kafkaauth.SASLConfig {
-	return kafkaauth.SASLConfig{
+func (c SASLConfig) auth() auth.SASLConfig {
+	return auth.SASLConfig{
 		Mechanism: c.Mechanism,
 		Username:  c.Username,
 		Password:  c.Password.auth(),
-		Kerberos:  kafkaauth.KerberosConfig(c.Kerberos),
+		Kerberos:  auth.KerberosConfig(c.Kerberos),
 		OAuth:     c.OAuth.auth(),
 	}
 }
 
-func (c OAuthConfig) auth() kafkaauth.OAuthConfig {
-	return kafkaauth.OAuthConfig{
+func (c OAuthConfig) auth() auth.OAuthConfig {
+	return auth.OAuthConfig{
 		Token:        c.Token.auth(),
 		TokenURL:     c.TokenURL,
 		ClientID:     c.ClientID,

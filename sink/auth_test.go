@@ -18,8 +18,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl"
 
-	"walrelay/internal/base/rotation"
-	"walrelay/internal/conn/kafkaauth"
+	"walrelay/internal/rotation"
+	"walrelay/sink/auth"
 )
 
 func secretOf(value string) Secret { return Secret{value: value} }
@@ -140,7 +140,7 @@ func TestRecordsSurviveAnAuthFailure(t *testing.T) {
 		&net.OpError{Op: "remote error", Err: errors.New("tls: bad")},
 		missingKeytabError(t),
 	} {
-		if !kafkaauth.IsFailure(err) || Classify(err) != Session {
+		if !auth.IsFailure(err) || Classify(err) != Session {
 			t.Errorf("%v: class %v: records must stay while the relay is refused", err, Classify(err))
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 )
 
 // barrierKey is the key of the tombstones that writeBarrier appends. It has no hyphen, so it is no transactional id.

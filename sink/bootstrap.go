@@ -8,8 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/conn/clusterid"
-	"walrelay/internal/conn/kafkameta"
+	"walrelay/sink/clusterid"
+	"walrelay/sink/kafkameta"
 )
 
 // The searches of chooseSeeds do not count towards resumeTimeout, all of which slow connections can need.

@@ -16,8 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"walrelay/internal/conn/clusterid"
-	"walrelay/internal/conn/kafkameta"
+	"walrelay/sink/clusterid"
+	"walrelay/sink/kafkameta"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/conn/kafkameta"
+	"walrelay/sink/kafkameta"
 )
 
 // CheckBrokers returns nil if every broker in the cluster's current metadata responds before ctx

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/kafkafetch"
+	"walrelay/sink/kafkafetch"
 )
 
 // checkpointTopic stores each relay's checkpoint, keyed by transactional id. Only partition 0 is

@@ -3,7 +3,7 @@ package sink
 import (
 	"context"
 
-	"walrelay/internal/conn/clusterid"
+	"walrelay/sink/clusterid"
 )
 
 // awaitSeeds holds back the first lookup, and so the first record, until the bootstrap brokers have been compared.

@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/base/rotation"
-	"walrelay/internal/conn/kafkaauth"
+	"walrelay/internal/rotation"
+	"walrelay/sink/auth"
 )
 
 // connectivity tracks whether Kafka is reachable, and logs each change. It is fed by kgo hooks and
@@ -222,7 +222,7 @@ func (c *connectivity) downLocked(err error, broker string) {
 
 	now := time.Now()
 	wasRefused := !c.mu.deniedSince.IsZero()
-	if kafkaauth.IsFailure(err) {
+	if auth.IsFailure(err) {
 		if !wasRefused {
 			c.mu.deniedSince = now
 		}

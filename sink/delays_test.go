@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/topicdelay"
+	"walrelay/sink/topicdelay"
 )
 
 func TestDeniedSubjectDiffersFromAFailedRegistry(t *testing.T) {

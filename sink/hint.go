@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 )
 
 // With transaction version 2, each leader adds its own partitions to a transaction. The coordinator

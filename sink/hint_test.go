@@ -19,7 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 	"walrelay/router"
 )
 

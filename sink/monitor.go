@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 )
 
 const monitorInterval = 5 * time.Second

@@ -7,8 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/sr"
 
-	"walrelay/internal/format/serde"
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
+	"walrelay/sink/registry/serde"
 )
 
 var (

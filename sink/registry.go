@@ -14,7 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/sr"
 
-	"walrelay/internal/conn/kafkaauth"
+	"walrelay/sink/auth"
 )
 
 // registryTimeout bounds one request. Other topic lookups wait for it.
@@ -54,7 +54,7 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 		return nil, err
 	}
 
-	certificates, err := kafkaauth.NewCertificates(cfg.tls(), log)
+	certificates, err := auth.NewCertificates(cfg.tls(), log)
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 		return nil, err
 	}
 
-	token := kafkaauth.NewSecretFile(cfg.Token.auth(), "ROUTER_SCHEMA_REGISTRY_TOKEN", log)
+	token := auth.NewSecretFile(cfg.Token.auth(), "ROUTER_SCHEMA_REGISTRY_TOKEN", log)
 	r := &Registry{cfg: cfg}
 	r.versions, err = parseVersions(cfg.Version)
 	if err != nil {
@@ -96,7 +96,7 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 }
 
 // registryTransport opens a connection for each request, with the current certificate files.
-type registryTransport struct{ certificates *kafkaauth.Certificates }
+type registryTransport struct{ certificates *auth.Certificates }
 
 func (t registryTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, TLSClientConfig: t.certificates.Current()}

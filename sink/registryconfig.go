@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/conn/kafkaauth"
+	"walrelay/sink/auth"
 )
 
 // Schemas configures the schema registry. Without one, values are published unchanged.
@@ -93,8 +93,8 @@ func (s Schemas) CheckFormat(format string) error {
 
 func (s Schemas) refresh() time.Duration { return cmp.Or(s.Refresh, 10*time.Second) }
 
-func (s Schemas) tls() kafkaauth.TLSConfig {
-	return kafkaauth.TLSConfig{Enabled: true, CAFile: s.CAFile, CertFile: s.CertFile, KeyFile: s.KeyFile, Prefix: "ROUTER_SCHEMA_REGISTRY"}
+func (s Schemas) tls() auth.TLSConfig {
+	return auth.TLSConfig{Enabled: true, CAFile: s.CAFile, CertFile: s.CertFile, KeyFile: s.KeyFile, Prefix: "ROUTER_SCHEMA_REGISTRY"}
 }
 
 // headerItem matches name=value, with the characters that HTTP allows in each.

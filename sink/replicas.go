@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/topicdelay"
+	"walrelay/sink/topicdelay"
 )
 
 // replicaShortage detects that a topic rejects every record because it has fewer replicas than its min.insync.replicas.

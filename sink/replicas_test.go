@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/topicdelay"
+	"walrelay/sink/topicdelay"
 )
 
 // Each letter takes a second: r is a rejection, c a check, o a check during an outage, and f a check after a fix.

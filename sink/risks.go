@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"walrelay/internal/conn/clusterid"
+	"walrelay/sink/clusterid"
 )
 
 // A risk is a topic configuration that works but is probably unintended. It is logged once per

@@ -10,7 +10,7 @@ import (
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"github.com/twmb/franz-go/pkg/sr"
 
-	"walrelay/internal/format/serde"
+	"walrelay/sink/registry/serde"
 )
 
 // schemaPrefixBytes is the size of the Confluent wire format's prefix: a zero byte and the id.

@@ -3,7 +3,7 @@ package sink
 import (
 	"log/slog"
 
-	"walrelay/internal/conn/kafkaauth"
+	"walrelay/sink/auth"
 )
 
 // A Secret is a password or token that is redacted when formatted, marshaled or logged. If it comes
@@ -28,4 +28,4 @@ func (s Secret) MarshalText() ([]byte, error) { return []byte(redacted), nil }
 
 func (s Secret) set() bool { return s.value != "" }
 
-func (s Secret) auth() kafkaauth.Secret { return kafkaauth.NewSecret(s.value, s.path) }
+func (s Secret) auth() auth.Secret { return auth.NewSecret(s.value, s.path) }

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 )
 
 // shared is an at-least-once producer for several sources, each of which has a Lane. The records of

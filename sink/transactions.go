@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 )
 
 // transactions implements exactly-once delivery. Events and the checkpoint that records them as

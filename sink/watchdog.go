@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/seeds"
+	"walrelay/internal/timing"
+	"walrelay/sink/seeds"
 )
 
 const (

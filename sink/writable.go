@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/kafkameta"
+	"walrelay/sink/kafkameta"
 )
 
 // WritableTopics returns those of the topics that are expected to accept a record now. The caller

@@ -67,7 +67,7 @@ jobs:
           path: |
             /var/cache/walrelay
             /root/.m2/repository
-          key: servers-${{ matrix.target }}-${{ hashFiles('internal/app/localdev/releases.go', 'test/harness/**', 'test/debezium/**', 'examples/java/pom.xml', 'test/frameworks/testdata/*/pom.xml', 'test/integration/events/testdata/clients/java/pom.xml') }}
+          key: servers-${{ matrix.target }}-${{ hashFiles('internal/localdev/releases.go', 'test/harness/**', 'test/debezium/**', 'examples/java/pom.xml', 'test/frameworks/testdata/*/pom.xml', 'test/integration/events/testdata/clients/java/pom.xml') }}
           restore-keys: servers-${{ matrix.target }}-
       - name: Install micromamba with the runner's conda
         run: |

@@ -19,7 +19,7 @@ import (
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // auditHeapLimit keeps the process, including its code and stacks, within about 80 MiB.

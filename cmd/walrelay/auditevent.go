@@ -7,9 +7,9 @@ import (
 
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/store/shard"
-	"walrelay/internal/store/slot"
+	"walrelay/config"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/slot"
 	"walrelay/relay"
 )
 

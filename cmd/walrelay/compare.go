@@ -17,9 +17,9 @@ import (
 
 	"walrelay/cmd/walrelay/internal/compare"
 	"walrelay/cmd/walrelay/internal/demo"
-	"walrelay/cmd/walrelay/internal/memory"
-	"walrelay/internal/app/config"
-	"walrelay/internal/app/localdev"
+	"walrelay/config"
+	"walrelay/internal/localdev"
+	"walrelay/runner/memory"
 )
 
 type compareFlags struct {

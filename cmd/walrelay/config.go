@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/base/spelling"
+	"walrelay/config"
+	"walrelay/internal/spelling"
 	"walrelay/router"
 )
 

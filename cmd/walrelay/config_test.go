@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 var listedName = regexp.MustCompile(`(?m)^[A-Z][A-Z0-9_]+`)

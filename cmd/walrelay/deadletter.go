@@ -12,9 +12,9 @@ import (
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/deadletter"
+	"walrelay/config"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/setup"
 	"walrelay/relay"
 )
 

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/store/deadletter"
+	"walrelay/config"
+	"walrelay/postgres/deadletter"
 	"walrelay/relay"
 )
 

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/demo"
-	"walrelay/cmd/walrelay/internal/memory"
-	"walrelay/internal/app/config"
+	"walrelay/config"
+	"walrelay/runner/memory"
 )
 
 func demoCommand() *cobra.Command {

@@ -16,14 +16,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/clusterid"
-	"walrelay/internal/conn/kafkameta"
-	"walrelay/internal/conn/seeds"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/config"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 	"walrelay/sink"
+	"walrelay/sink/clusterid"
+	"walrelay/sink/kafkameta"
+	"walrelay/sink/seeds"
 )
 
 // adviceTimeout limits the wait for Kafka if the answer serves only a message.

@@ -9,7 +9,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/doctor"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 func doctorCommand() *cobra.Command {

@@ -10,10 +10,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/fleet"
-	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
+	"walrelay/config"
+	"walrelay/runner"
 )
 
 type fleetKey struct{}
@@ -35,7 +35,7 @@ func findFleet(ctx context.Context, optional ...string) (*fleet.Fleet, error) {
 	}
 
 	name := selectedPipeline(ctx)
-	resolved := pipeline.Resolve(ctx, all, name)
+	resolved := runner.Resolve(ctx, all, name)
 	return fleet.New(templateOf(all, name), resolved.Pipelines, resolved.Errors)
 }
 

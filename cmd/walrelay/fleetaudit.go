@@ -14,7 +14,7 @@ import (
 	"walrelay/cmd/walrelay/internal/fleet"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // auditFleet audits every table of OUTBOX_TABLES over the same time range.

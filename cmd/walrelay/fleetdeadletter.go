@@ -8,11 +8,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/fleet"
-	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
-	"walrelay/internal/store/deadletter"
+	"walrelay/config"
+	"walrelay/postgres/deadletter"
+	"walrelay/runner"
 )
 
 // withFleet validates the flags and calls do for the tables of OUTBOX_TABLES.
@@ -79,6 +79,6 @@ func (f *deadLetterFlags) printTableList(ctx context.Context, w io.Writer, p con
 			fmt.Fprintf(w, "Pipeline %s\n", printer.Escape(p.Name))
 			defer fmt.Fprintln(w)
 		}
-		return f.printList(ctx, w, admin, l, pipeline.Program(p.Name), p.Name)
+		return f.printList(ctx, w, admin, l, runner.Program(p.Name), p.Name)
 	})
 }

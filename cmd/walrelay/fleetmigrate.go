@@ -10,11 +10,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/fleet"
-	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
+	"walrelay/config"
+	"walrelay/postgres"
+	"walrelay/postgres/searchpath"
+	"walrelay/runner"
 )
 
 // tenantLockTimeout keeps a locked table from blocking the migration of the later ones. DDL statements
@@ -34,7 +34,7 @@ func migrateTables(selection string, run func(*cobra.Command, []string) error) f
 			return err
 		}
 
-		resolved := pipeline.Resolve(ctx, all, selection)
+		resolved := runner.Resolve(ctx, all, selection)
 		if cmd.Name() != "role" && cmd.Name() != "mark" {
 			resolved.Pipelines = append(resolved.Pipelines, resolved.Missing...)
 		}
@@ -51,7 +51,7 @@ func migrateTables(selection string, run func(*cobra.Command, []string) error) f
 		}
 
 		if cmd.Name() == "up" {
-			defer func() { err = errors.Join(err, pipeline.RecordOwners(ctx, all, selection)) }()
+			defer func() { err = errors.Join(err, runner.RecordOwners(ctx, all, selection)) }()
 		}
 
 		if isTable(selection) {

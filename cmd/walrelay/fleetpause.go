@@ -15,9 +15,9 @@ import (
 	"walrelay/cmd/walrelay/internal/fleet"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/state"
+	"walrelay/config"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/state"
 	"walrelay/relay"
 )
 

@@ -12,7 +12,7 @@ import (
 	"walrelay/cmd/walrelay/internal/fleet"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // surveyFleet implements --dry-run for every table of OUTBOX_TABLES.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // healthTimeout is shorter than the timeout of the Dockerfile's health check.

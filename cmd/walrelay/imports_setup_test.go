@@ -24,10 +24,10 @@ func TestOnlySetupBuildsAnOutbox(t *testing.T) {
 			for node := range ast.Preorder(file) {
 				switch {
 				case !buildsOutbox(node):
-				case p.ImportPath == "walrelay/internal/engine/setup":
+				case p.ImportPath == "walrelay/postgres/setup":
 					inSetup++
 				default:
-					t.Errorf("%s builds a table.Outbox: use package internal/engine/setup", files.Position(node.Pos()))
+					t.Errorf("%s builds a table.Outbox: use package postgres/setup", files.Position(node.Pos()))
 				}
 			}
 		}

@@ -15,9 +15,9 @@ import (
 
 	"walrelay/cmd/walrelay/internal/inspect"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
+	"walrelay/config"
 	"walrelay/outbox"
+	"walrelay/postgres"
 )
 
 func inspectCommand() *cobra.Command {

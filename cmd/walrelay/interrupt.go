@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres/deadletter"
 )
 
 // requestWatch tells the operator after Ctrl-C whether the command has stored its request. The relay applies a stored

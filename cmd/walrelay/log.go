@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
+	"walrelay/config"
+	"walrelay/postgres"
 )
 
 // levels are the values of LOG_LEVEL, least verbose first.

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
+	"walrelay/config"
+	"walrelay/postgres"
 )
 
 func TestLoggedDurationsHaveUnits(t *testing.T) {

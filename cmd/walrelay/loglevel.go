@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // answerLimit is the timeout for a request to change the log level.

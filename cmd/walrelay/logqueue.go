@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness"
 )
 

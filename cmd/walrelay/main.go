@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // Exit codes, as the help lists them.

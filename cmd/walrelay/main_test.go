@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/test/harness"
 	"walrelay/test/harness/logcheck"
 )

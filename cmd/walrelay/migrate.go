@@ -15,11 +15,11 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/config"
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 	"walrelay/relay"
 	"walrelay/router"
 )

@@ -13,12 +13,12 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/marking"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/base/plain"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/format/identity"
-	"walrelay/internal/store/table"
+	"walrelay/config"
+	"walrelay/internal/plain"
+	"walrelay/outbox/identity"
+	"walrelay/postgres"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/table"
 	"walrelay/relay"
 )
 

@@ -11,13 +11,13 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/config"
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 	"walrelay/relay"
 )
 

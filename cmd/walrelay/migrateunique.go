@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/engine/setup"
+	"walrelay/config"
+	"walrelay/postgres/setup"
 )
 
 // adviseUniqueIDs warns if nothing makes the row ids of the outbox unique.

@@ -13,12 +13,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/cmd/walrelay/internal/http"
-	"walrelay/cmd/walrelay/internal/memory"
-	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/relay"
+	"walrelay/runner"
+	"walrelay/runner/http"
+	"walrelay/runner/memory"
 )
 
 // newProcessFor is newProcess for the result of config.LoadAll.
@@ -32,7 +32,7 @@ func newProcessFor(ctx context.Context, all []config.Pipeline, log *slog.Logger)
 		return newProcess(cfg, log, nil)
 	}
 
-	g, err := pipeline.NewGroup(all, selectedPipeline(ctx), log, limiter)
+	g, err := runner.NewGroup(all, selectedPipeline(ctx), log, limiter)
 	if err != nil {
 		return nil, config.Problems{err}
 	}
@@ -41,7 +41,7 @@ func newProcessFor(ctx context.Context, all []config.Pipeline, log *slog.Logger)
 	return p, p.listen(all[0].Config.HTTP, http.Options{
 		Metrics: prometheus.Gatherers{processRegistry(), g},
 		Select: func(name, shard string) (http.Options, bool) {
-			members := slices.DeleteFunc(g.Pipelines(), func(m *pipeline.Pipeline) bool {
+			members := slices.DeleteFunc(g.Pipelines(), func(m *runner.Pipeline) bool {
 				return !config.Selects(name, m.Settings.Name) || shard != "" && shard != strconv.Itoa(m.Settings.Shard)
 			})
 			if len(members) == 1 && members[0].Settings.Name == name {
@@ -53,10 +53,10 @@ func newProcessFor(ctx context.Context, all []config.Pipeline, log *slog.Logger)
 	})
 }
 
-func (p *process) overviewEndpoints(members []*pipeline.Pipeline) http.Options {
+func (p *process) overviewEndpoints(members []*runner.Pipeline) http.Options {
 	return http.Options{
-		Ready:        func() error { return pipeline.Ready(members) },
-		ReplicaReady: func() error { return pipeline.ReplicaReady(members) },
+		Ready:        func() error { return runner.Ready(members) },
+		ReplicaReady: func() error { return runner.ReplicaReady(members) },
 		Overview: func(filter string, limit int) any {
 			info := p.info()
 			reports := make([]printer.StatusReport, len(members))
@@ -88,7 +88,7 @@ func peekAll(ctx context.Context, view printer.View) (printer.StatusReport, erro
 	}
 
 	name := selectedPipeline(ctx)
-	resolved := pipeline.Resolve(ctx, all, name)
+	resolved := runner.Resolve(ctx, all, name)
 	relays := config.Relays(resolved.Pipelines)
 	if len(relays) == 1 && relays[0].Name == name {
 		return peek(ctx, relays[0])

@@ -14,11 +14,11 @@ import (
 // omit a safety check. Migrations are exempt: they define the objects and take their own lock.
 func TestSQLHasOneOwner(t *testing.T) {
 	owners := map[string]*regexp.Regexp{
-		"internal/store/leader": regexp.MustCompile(`pg_(try_)?advisory_|locktype = 'advisory'`),
-		"internal/store/slot":   regexp.MustCompile(`(?i)drop_replication_slot`),
-		"internal/store/state": regexp.MustCompile(
+		"postgres/leader": regexp.MustCompile(`pg_(try_)?advisory_|locktype = 'advisory'`),
+		"postgres/slot":   regexp.MustCompile(`(?i)drop_replication_slot`),
+		"postgres/state": regexp.MustCompile(
 			`(FROM|INTO|UPDATE|JOIN) \S*walrelay_state|'walrelay_state'|\b(until_lsn|pause_asked|paused_at)\b|\bshard (=|<|IN) |WHERE outbox =`),
-		"internal/store/deadletter": regexp.MustCompile(`\bletter_[a-z]`),
+		"postgres/deadletter": regexp.MustCompile(`\bletter_[a-z]`),
 	}
 
 	found := make(map[string]bool)

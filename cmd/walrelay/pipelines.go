@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/cmd/walrelay/internal/pipeline"
-	"walrelay/internal/app/config"
+	"walrelay/config"
+	"walrelay/runner"
 )
 
 // selectPipeline implements --pipeline.
@@ -128,7 +128,7 @@ func forTable(selection string, run func(*cobra.Command, []string) error) func(*
 			return err
 		}
 
-		resolved := pipeline.Resolve(cmd.Context(), all, selection)
+		resolved := runner.Resolve(cmd.Context(), all, selection)
 		if len(resolved.Pipelines) == 0 {
 			return cmp.Or(errors.Join(resolved.Errors...), noTableError(selection))
 		}
@@ -164,14 +164,14 @@ func selectedPipeline(ctx context.Context) string {
 }
 
 // program returns the start of a suggested command, including the selected pipeline.
-func program(ctx context.Context) string { return pipeline.Program(selectedPipeline(ctx)) }
+func program(ctx context.Context) string { return runner.Program(selectedPipeline(ctx)) }
 
 // withHints adds the selected pipeline to the commands that a message suggests.
 func withHints(cmd *cobra.Command, message string) string {
 	if cmd == nil || cmd.Context() == nil {
 		return message
 	}
-	return pipeline.Hints(selectedPipeline(cmd.Context()), message)
+	return runner.Hints(selectedPipeline(cmd.Context()), message)
 }
 
 // relayURL returns the URL of an endpoint of the running relay, for the selected pipeline.

@@ -17,12 +17,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/demo"
-	"walrelay/cmd/walrelay/internal/memory"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
+	"walrelay/config"
+	"walrelay/postgres"
 	"walrelay/router"
+	"walrelay/runner/memory"
 )
 
 // replayFlags holds the flags as typed, except that check makes relative times absolute.

@@ -10,7 +10,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // warnOfSettings reports whether it has warned that the replay has other settings than the relay.

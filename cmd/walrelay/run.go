@@ -13,9 +13,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/cmd/walrelay/internal/http"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/relay"
+	"walrelay/runner/http"
 )
 
 func runCommand() *cobra.Command {
@@ -110,16 +110,16 @@ func limitProcessors() {
 	}
 }
 
-// runner is a single relay or a group of pipelines.
-type runner interface {
+// runnable is a single relay or a group of pipelines.
+type runnable interface {
 	Run(context.Context) error
 	Abort()
 	Ready() error
 }
 
-// process is a runner with its HTTP server.
+// process is a runnable with its HTTP server.
 type process struct {
-	relay     runner
+	relay     runnable
 	monitored *relay.Relay   // nil without monitoring, and for a group, which monitors its own relays
 	http      *http.Server   // nil if HTTP_ADDR=off
 	level     *slog.LevelVar // nil if the log level is fixed

@@ -14,11 +14,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/shard"
-	"walrelay/internal/store/slot"
+	"walrelay/config"
+	"walrelay/postgres"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/slot"
 )
 
 func slotCommand() *cobra.Command {

@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/base/size"
-	"walrelay/internal/store/slot"
+	"walrelay/internal/size"
+	"walrelay/postgres/slot"
+	"walrelay/runner"
 )
 
 const slotHeader = "SLOT\tPLUGIN\tDATABASE\tRETAINED\tLAG\tWAL\tREAD BY"
@@ -86,7 +86,7 @@ func listFleetSlots(ctx context.Context) (all []tableSlot, err error) {
 		return nil, err
 	}
 
-	conn, id, err := pipeline.Connect(ctx, f.Template.Config)
+	conn, id, err := runner.Connect(ctx, f.Template.Config)
 	if err != nil {
 		return nil, err
 	}

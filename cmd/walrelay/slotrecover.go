@@ -14,12 +14,12 @@ import (
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/app/config"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/shard"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/config"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+	"walrelay/replication/slotlifecycle"
 )
 
 func slotRecoverCommand() *cobra.Command {
@@ -92,7 +92,7 @@ func (r *slotRecovery) run() error {
 
 		listed, err := r.recover(r.cmd.Context(), name, o, cfg.Replication.Failover)
 		switch {
-		case errors.Is(err, handover.ErrNoGap):
+		case errors.Is(err, slotlifecycle.ErrNoGap):
 			fmt.Fprintf(r.cmd.OutOrStdout(), "%s: %v\n", name, err)
 		case err != nil:
 			return err
@@ -118,24 +118,24 @@ func (r *slotRecovery) recover(ctx context.Context, name string, o audit.Options
 	absent := new(audit.Absent)
 	defer func() { absent.Close() }()
 
-	return handover.Recovery{
+	return slotlifecycle.Recovery{
 		Slots: slots,
-		Compare: func(ctx context.Context, c handover.Candidates) error {
+		Compare: func(ctx context.Context, c slotlifecycle.Candidates) error {
 			found, err := audit.FindAbsent(ctx, o, c)
 			if err == nil {
 				absent = found
 			}
 			return err
 		},
-		Decide: func(g state.Gap) (handover.Decision, error) {
+		Decide: func(g state.Gap) (slotlifecycle.Decision, error) {
 			printAbsent(r.cmd.ErrOrStderr(), name, g, absent, r.actions)
 			return r.decide(absent, o.Line)
 		},
 	}.Run(ctx)
 }
 
-func (r *slotRecovery) decide(absent *audit.Absent, line *replay.Line) (d handover.Decision, err error) {
-	d.Publish = []handover.IDs{followedIDs{&absent.Missing, line}}
+func (r *slotRecovery) decide(absent *audit.Absent, line *replay.Line) (d slotlifecycle.Decision, err error) {
+	d.Publish = []slotlifecycle.IDs{followedIDs{&absent.Missing, line}}
 	var open []string
 	for _, group := range audit.Groups() {
 		switch ids := (followedIDs{&absent.Undecided[group].IDList, line}); {

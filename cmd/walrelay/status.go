@@ -19,10 +19,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/relay"
+	"walrelay/runner"
 )
 
 // newStatusReport fills in what the configuration determines.
@@ -209,7 +209,7 @@ func peek(ctx context.Context, of config.Pipeline) (s printer.StatusReport, err 
 		status.Reason = err.Error()
 	}
 
-	s.Status = pipeline.Annotate(of, status)
+	s.Status = runner.Annotate(of, status)
 	s.Classify(time.Now())
 	return s, err
 }

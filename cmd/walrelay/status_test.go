@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/relay"
 )
 

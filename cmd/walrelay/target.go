@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
+	"walrelay/config"
 	"walrelay/outbox"
+	"walrelay/postgres"
 )
 
 // target is the outbox that a command refers to. An empty field matches any relay, so that status

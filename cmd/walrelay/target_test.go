@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 func TestCommandsVerifyTheRelay(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/store/state"
+	"walrelay/postgres/state"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"walrelay/cmd/walrelay/internal/audit"
-	"walrelay/internal/store/state"
+	"walrelay/postgres/state"
 )
 
 func TestParseUndecided(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 	"walrelay/outbox"
 )
 

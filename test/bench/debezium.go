@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/debezium"
 	"walrelay/test/harness/jars"
 )

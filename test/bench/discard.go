@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/walsender"
+	"walrelay/postgres"
+	"walrelay/postgres/walsender"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 // drillLimit bounds the drill of one incident.

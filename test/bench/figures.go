@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 const (

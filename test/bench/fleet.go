@@ -11,9 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/store/slot"
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/postgres/slot"
 )
 
 const (

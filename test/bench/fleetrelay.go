@@ -16,7 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness/delay"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 // statementRows is the number of rows that the relay marks with one statement.

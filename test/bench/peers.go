@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 // peerIDs are the values of --peers.

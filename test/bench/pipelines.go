@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/app/config"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/config"
+	"walrelay/internal/localdev/child"
 )
 
 const (

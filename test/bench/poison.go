@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev"
+	"walrelay/internal/localdev/child"
 	"walrelay/test/harness/refusing"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 // postgresCost is what the server has consumed since it started.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/relay"
 )
 

@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 // noopCommand is the subcommand that runs the no-op reader in a separate process, like the relay.

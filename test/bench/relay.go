@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 // process is a running walrelay or peer.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 	"walrelay/test/harness/delay"
 )
 

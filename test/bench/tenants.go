@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 const (

@@ -5,7 +5,7 @@ package debezium
 import (
 	"context"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness/jars"
 	"walrelay/test/harness/kraft"
 )

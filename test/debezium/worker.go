@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev"
+	"walrelay/internal/localdev/child"
 	"walrelay/test/harness/jars"
 )
 

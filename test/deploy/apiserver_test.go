@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

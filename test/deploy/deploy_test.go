@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/relay"
 	"walrelay/test/harness"
 )

@@ -12,7 +12,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/relay"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/outbox"
 	"walrelay/router"
 )

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev"
+	"walrelay/internal/localdev/child"
 	"walrelay/test/harness"
 	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 // Endpoint is the address of a running PostgreSQL server, passed to tests in EnvPostgres.

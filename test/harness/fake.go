@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 // FakeKafka starts a private kfake, for tests that inject protocol faults or must start quickly. It

@@ -14,7 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 func TestMain(m *testing.M) { os.Exit(Run(m)) }

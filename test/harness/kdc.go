@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev"
+	"walrelay/internal/localdev/child"
 )
 
 // Realm is the Kerberos realm of NewKDC.

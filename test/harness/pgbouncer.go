@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 // PgBouncer starts PgBouncer in front of server (host:port, trust authentication) and returns its

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 // Pgpool starts Pgpool-II in front of server (host:port, trust authentication) and returns its address.

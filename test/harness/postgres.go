@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 // Server is a PostgreSQL for tests: this test's own (Fresh), this binary's, or one that

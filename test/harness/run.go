@@ -20,7 +20,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 // Environment variables that configure the harness. harness/cmd/up sets most of them.

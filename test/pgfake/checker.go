@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/store/shard"
 	"walrelay/outbox"
+	"walrelay/postgres/shard"
 )
 
 // The guarantees of docs/concepts/guarantees.md that can be checked on the server side.

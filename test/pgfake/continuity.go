@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 )
 
 // slotRow is one version of a walrelay_state row in which the relay records its slot or a WAL gap.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/replication"
 	"walrelay/test/pgfake"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 )
 
 // MessagePrefix is the prefix of the logical messages that a Row with Message set is written as.

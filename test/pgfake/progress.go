@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 )
 
 // writerDelay is the default wal_writer_delay.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 )
 
 // Each slotRow above listRow is a chunk of the list of an initial snapshot. Its text holds row numbers.

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/replication"
 	"walrelay/test/pgfake"
 )

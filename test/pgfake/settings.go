@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 )
 
 // settingsRow marks the slotRows that hold the last leader's settings.

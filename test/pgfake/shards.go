@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 )
 
 // ShardKey is the expression by which shards divide the table.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 )
 
 // slot is a logical replication slot.

@@ -17,12 +17,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/table"
+	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/table"
 	"walrelay/replication"
+	"walrelay/replication/slotlifecycle"
 	"walrelay/test/pgfake"
 	"walrelay/test/pgfake/memnet"
 )
@@ -132,7 +132,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 
 	o.Shared.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
 	o.Shared.DeadLetters = delivery.NewDeadLetters(o.Registry, o.Shared.Log, nil, oneTopic{})
-	o.Keeper = handover.New(handover.Options{Shared: o.Shared, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
+	o.Keeper = slotlifecycle.New(slotlifecycle.Options{Shared: o.Shared, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
 	if l.source, err = replication.New(o); err != nil {
 		t.Fatal(err)
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/shard"
 	"walrelay/test/pgfake"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/store/state"
+	"walrelay/postgres/state"
 )
 
 // unstored lists the settings that only a running process knows, besides those with a Reason.

@@ -5,11 +5,11 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/config"
 	"walrelay/decoder"
-	"walrelay/internal/app/config"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/state"
-	store "walrelay/internal/store/table"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/state"
+	store "walrelay/postgres/table"
 )
 
 var describedTable = store.Info{HasPublishedAt: true, Columns: []decoder.Column{{Name: "aggregate_id"}, {Name: "buyer"}}}

@@ -3,7 +3,7 @@ package settings
 import (
 	"testing"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 func TestTableListsEverySettingOnce(t *testing.T) {

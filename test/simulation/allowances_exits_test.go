@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
+	"walrelay/postgres"
 	"walrelay/relay"
 	"walrelay/sink"
 	"walrelay/test/pgfake"

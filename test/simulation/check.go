@@ -9,8 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/store/shard"
 	"walrelay/outbox"
+	"walrelay/postgres/shard"
 	"walrelay/relay"
 	"walrelay/test/pgfake"
 )

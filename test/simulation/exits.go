@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/slot"
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
 	"walrelay/relay"
 	"walrelay/sink"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 	"walrelay/test/pgfake"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"walrelay/internal/store/leader"
+	"walrelay/postgres/leader"
 	"walrelay/relay"
 	"walrelay/test/harness/logcheck"
 )

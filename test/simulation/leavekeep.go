@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/relay"
 )
 

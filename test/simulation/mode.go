@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/base/size"
+	"walrelay/internal/size"
 	"walrelay/relay"
 	"walrelay/test/pgfake"
 )

@@ -10,12 +10,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/pool"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/shard"
+	"walrelay/delivery"
 	"walrelay/polling"
+	"walrelay/polling/pool"
+	"walrelay/postgres"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/shard"
 	"walrelay/relay"
 )
 

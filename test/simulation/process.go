@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/shard"
+	"walrelay/postgres"
+	"walrelay/postgres/shard"
 	"walrelay/relay"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 	"walrelay/relay"
 	"walrelay/test/pgfake"
 )

@@ -1,7 +1,7 @@
 package simulation
 
 import (
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 	"walrelay/test/pgfake"
 )
 

@@ -10,11 +10,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/shard"
-	"walrelay/internal/store/state"
 	"walrelay/outbox"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/state"
+	"walrelay/replication/slotlifecycle"
 	"walrelay/test/pgfake"
 )
 
@@ -81,18 +81,18 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 	var absent rowIDs
 	began := time.Now()
 
-	listed, err := handover.Recovery{
+	listed, err := slotlifecycle.Recovery{
 		Slots: slots,
-		Compare: func(ctx context.Context, c handover.Candidates) (err error) {
+		Compare: func(ctx context.Context, c slotlifecycle.Candidates) (err error) {
 			absent, pending, err = w.findAbsent(ctx, c, state.For(source).Name())
 			return err
 		},
-		Decide: func(state.Gap) (handover.Decision, error) {
+		Decide: func(state.Gap) (slotlifecycle.Decision, error) {
 			if disturb.DropSlot {
 				w.openGap(0)
 				w.pg.DropSlot(slots.Names.Slot())
 			}
-			return handover.Decision{Publish: []handover.IDs{absent}}, nil
+			return slotlifecycle.Decision{Publish: []slotlifecycle.IDs{absent}}, nil
 		},
 	}.Run(ctx)
 
@@ -106,7 +106,7 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 }
 
 // findAbsent stands in for the audit. It also returns the events of all pending rows, however old.
-func (w *world) findAbsent(ctx context.Context, c handover.Candidates, name string) (absent rowIDs, pending []outbox.EventID, err error) {
+func (w *world) findAbsent(ctx context.Context, c slotlifecycle.Candidates, name string) (absent rowIDs, pending []outbox.EventID, err error) {
 	onKafka := make(map[outbox.EventID]bool)
 	if w.ledger.inDoubt() {
 		records, err := w.read(30 * time.Second)

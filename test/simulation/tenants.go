@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/pool"
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/shard"
+	"walrelay/delivery"
+	"walrelay/polling/pool"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/shard"
 )
 
 // tenant is a further table on the worker of the outbox. pgfake has one outbox, so a tenant has no rows.

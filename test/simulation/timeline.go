@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/shard"
 	"walrelay/outbox"
+	"walrelay/postgres/shard"
 	"walrelay/test/pgfake"
 )
 

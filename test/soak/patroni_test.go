@@ -17,8 +17,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev"
+	"walrelay/internal/localdev/child"
 	"walrelay/test/harness"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 	"walrelay/outbox"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"syscall"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev"
+	"walrelay/internal/localdev/child"
 )
 
 // process is a restartable child whose output goes to NAME.log in the evidence directory.

@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/base/timing"
+	"walrelay/internal/localdev"
+	"walrelay/internal/timing"
 	"walrelay/test/harness"
 )
 

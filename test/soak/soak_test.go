@@ -21,8 +21,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/base/timing"
+	"walrelay/internal/localdev"
+	"walrelay/internal/timing"
 	"walrelay/test/harness/kraft"
 	"walrelay/test/integration/fixture"
 )

@@ -12,11 +12,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/table"
 	"walrelay/test/harness"
 )
 

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/format/identity"
+	"walrelay/internal/localdev"
+	"walrelay/outbox/identity"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

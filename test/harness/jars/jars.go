@@ -15,7 +15,7 @@ import (
 	"text/template"
 	"time"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 const (

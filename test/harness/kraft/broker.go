@@ -19,8 +19,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev"
+	"walrelay/internal/localdev/child"
 )
 
 const (

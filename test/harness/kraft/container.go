@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 // ImageVersion is the Apache Kafka of the container image.

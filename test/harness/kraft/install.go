@@ -10,7 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness/jars"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 )
 
 // Join starts a further broker with the given node id, whose controller is b. The cluster keeps

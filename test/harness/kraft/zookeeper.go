@@ -9,7 +9,7 @@ import (
 	"strings"
 	"syscall"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 )
 
 // withZooKeeper reports whether the selected Kafka needs ZooKeeper. KRaft has no inter.broker.protocol.version.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/outbox"
 	"walrelay/test/harness"
 )

@@ -9,8 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/table"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )

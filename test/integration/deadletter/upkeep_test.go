@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres/deadletter"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/store/slot"
+	"walrelay/postgres/slot"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

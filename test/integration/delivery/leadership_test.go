@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/shard"
+	"walrelay/postgres"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/shard"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"testing"
 
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )

@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/relay"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

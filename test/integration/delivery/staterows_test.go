@@ -7,9 +7,9 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 	"walrelay/test/staterow"

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/migrations"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"

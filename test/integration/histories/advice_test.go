@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"walrelay/internal/store/table"
+	"walrelay/postgres/table"
 	"walrelay/test/integration/fixture"
 )
 

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/base/timing"
+	"walrelay/internal/localdev"
+	"walrelay/internal/timing"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

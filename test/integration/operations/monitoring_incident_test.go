@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/relay"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"

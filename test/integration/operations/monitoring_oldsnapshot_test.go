@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/table"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

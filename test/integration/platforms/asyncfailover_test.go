@@ -11,10 +11,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
+	"walrelay/internal/localdev"
+	"walrelay/internal/timing"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/conn/postgres"
+	"walrelay/internal/localdev"
 	"walrelay/migrations"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"

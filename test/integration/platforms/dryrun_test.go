@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	enginesetup "walrelay/internal/engine/setup"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	enginesetup "walrelay/postgres/setup"
+	"walrelay/postgres/table"
 	"walrelay/test/integration/fixture"
 )
 

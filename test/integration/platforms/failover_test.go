@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/conn/postgres"
+	"walrelay/internal/localdev"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

@@ -13,7 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/harness/kraft"
 	"walrelay/test/integration/fixture"

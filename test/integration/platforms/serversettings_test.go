@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/app/localdev"
-	"walrelay/internal/conn/postgres"
+	"walrelay/internal/localdev"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

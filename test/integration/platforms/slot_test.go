@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"

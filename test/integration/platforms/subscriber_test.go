@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/store/table"
 	"walrelay/migrations"
+	"walrelay/postgres/table"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

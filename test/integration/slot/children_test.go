@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/test/integration/fixture"
 )
 

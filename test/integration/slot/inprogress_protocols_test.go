@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/walsender"
+	"walrelay/postgres"
+	"walrelay/postgres/walsender"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

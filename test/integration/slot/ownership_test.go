@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/store/slot"
 	"walrelay/outbox"
+	"walrelay/postgres/slot"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

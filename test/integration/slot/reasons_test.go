@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 	"walrelay/relay"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"

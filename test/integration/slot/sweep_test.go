@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"

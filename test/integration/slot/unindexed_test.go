@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/store/table"
+	"walrelay/postgres/table"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )

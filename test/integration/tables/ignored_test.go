@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/table"
 	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 )

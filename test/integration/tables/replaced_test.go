@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 	"walrelay/test/integration/fixture"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

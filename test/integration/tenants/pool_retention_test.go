@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/maintenance"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/table"
+	"walrelay/relay/maintenance"
 	"walrelay/test/integration/fixture"
 )
 

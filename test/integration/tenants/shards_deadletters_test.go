@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/shard"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/table"
 	"walrelay/test/integration/fixture"
 )
 

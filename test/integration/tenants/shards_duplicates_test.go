@@ -8,8 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/shard"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/store/shard"
+	"walrelay/postgres/shard"
 	"walrelay/relay"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"

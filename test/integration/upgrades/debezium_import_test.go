@@ -15,7 +15,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/base/plain"
+	"walrelay/internal/plain"
 	"walrelay/test/debezium"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"

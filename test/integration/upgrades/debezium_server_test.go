@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

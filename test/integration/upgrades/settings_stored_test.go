@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/store/table"
+	"walrelay/postgres/table"
 	"walrelay/test/settings"
 	"walrelay/test/staterow"
 )

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/audit"
-	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/localdev/child"
 	"walrelay/test/integration/fixture"
 )
 

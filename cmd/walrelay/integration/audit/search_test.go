@@ -11,7 +11,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/engine/handover"
+	"walrelay/replication/slotlifecycle"
 	"walrelay/test/integration/fixture"
 )
 
@@ -56,7 +56,7 @@ func TestCompactedPartitionWithoutOffsetIsRead(t *testing.T) {
 	}
 
 	options := audit.Options{Settings: cfg.Setup(), Kafka: cfg.Kafka, Log: slog.New(slog.DiscardHandler), Line: replay.NewLine(io.Discard, false)}
-	absent, err := audit.FindAbsent(t.Context(), options, handover.Candidates{Conn: conn})
+	absent, err := audit.FindAbsent(t.Context(), options, slotlifecycle.Candidates{Conn: conn})
 	if err != nil {
 		t.Fatal(err)
 	}

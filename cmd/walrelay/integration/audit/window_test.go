@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/engine/setup"
+	"walrelay/postgres/setup"
 	"walrelay/test/integration/fixture"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // Ordering explains how to give polling an exact insertion order.

@@ -5,8 +5,8 @@ import (
 	"os"
 	"testing"
 
-	"walrelay/internal/app/config"
-	"walrelay/internal/engine/setup"
+	"walrelay/config"
+	"walrelay/postgres/setup"
 	"walrelay/test/harness"
 )
 

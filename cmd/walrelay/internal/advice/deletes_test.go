@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/state"
+	"walrelay/postgres/state"
 )
 
 func TestDeleter(t *testing.T) {

@@ -10,10 +10,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/format/identity"
-	"walrelay/internal/format/textscan"
-	"walrelay/internal/store/table"
+	"walrelay/internal/textscan"
+	"walrelay/outbox/identity"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // Warning describes rows that the application probably did not mean to write as it did.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // fullIdentitySQL builds the statements that reset an unneeded REPLICA IDENTITY FULL in table $1 or its partitions, which

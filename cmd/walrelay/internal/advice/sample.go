@@ -9,10 +9,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/format/identity"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 	"walrelay/router"
 )
 

@@ -3,8 +3,8 @@ package advice
 import (
 	"fmt"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // Zone warns that the relay may read created_at in another time zone than its writers use.

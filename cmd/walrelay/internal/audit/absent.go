@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/handover"
+	"walrelay/postgres"
+	"walrelay/replication/slotlifecycle"
 )
 
 // Absent lists the rows that a gap may have missed and that were not found on Kafka. Close it after use.
@@ -20,7 +20,7 @@ type Absent struct {
 	// MayPredateWraparound counts the missing rows that only their xmin dates, if the server has reused transaction ids.
 	MayPredateWraparound int64
 
-	candidates handover.Candidates
+	candidates slotlifecycle.Candidates
 	evidence   evidence
 	oldest     int64 // the lowest Row.At among the candidates; 0 if one has no time
 	byXmin     bool  // the rows have no time, but their xmin orders them
@@ -33,7 +33,7 @@ type Absent struct {
 const beforeHorizon = -1
 
 // FindAbsent audits the candidates of a recovery, whatever their age. It ignores Options.Since and Options.Until.
-func FindAbsent(ctx context.Context, o Options, c handover.Candidates) (*Absent, error) {
+func FindAbsent(ctx context.Context, o Options, c slotlifecycle.Candidates) (*Absent, error) {
 	defer o.Line.Clear()
 
 	a, err := findAbsent(ctx, o, &Absent{candidates: c}, nil)

@@ -9,7 +9,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/cmd/walrelay/internal/valuehash"
-	"walrelay/internal/format/identity"
+	"walrelay/outbox/identity"
 )
 
 // An earlier publisher, such as a polling worker, writes records without the relay's event id. If events are missing

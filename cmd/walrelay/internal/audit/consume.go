@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/format/identity"
+	"walrelay/outbox/identity"
 )
 
 type topicPartition struct {

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"hash/maphash"
 
-	"walrelay/internal/format/identity"
+	"walrelay/outbox/identity"
 	"walrelay/router"
 	"walrelay/sink"
 )

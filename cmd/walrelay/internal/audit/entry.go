@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/format/identity"
+	"walrelay/outbox/identity"
 )
 
 // rowEntry describes the record that a published row should have produced. All times in entries

@@ -12,10 +12,10 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/slot"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/slot"
 )
 
 // EventState is the answer to the question where an event is.

@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
 )
 
 // excludedRows returns the SQL condition that row t has the state Excluded: the relay ignores it, and the status does not show it.

@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
-	tableshard "walrelay/internal/store/shard"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
+	"walrelay/postgres"
+	tableshard "walrelay/postgres/shard"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
 )
 
 // gracePeriod is the age at which a row counts as published with RELAY_AFTER_PUBLISH=keep.

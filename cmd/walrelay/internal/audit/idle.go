@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/kafkafetch"
+	"walrelay/sink/kafkafetch"
 )
 
 // idleTimeout is how long the audit waits for more records, or for an open transaction to end.

@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/conn/seeds"
 	"walrelay/sink"
+	"walrelay/sink/seeds"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/kafkameta"
+	"walrelay/sink/kafkameta"
 )
 
 // listEndOffsets fails unless the offsets come from the current leaders.

@@ -9,9 +9,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
-	tableshard "walrelay/internal/store/shard"
-	"walrelay/internal/store/state"
+	"walrelay/postgres"
+	tableshard "walrelay/postgres/shard"
+	"walrelay/postgres/state"
 )
 
 // marks describes what the table shows about the publication of its rows.

@@ -11,8 +11,8 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/format/identity"
+	"walrelay/outbox/identity"
+	"walrelay/postgres"
 	"walrelay/router"
 )
 

@@ -16,10 +16,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/app/localdev/child"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
-	"walrelay/internal/conn/seeds"
+	"walrelay/internal/localdev/child"
+	"walrelay/postgres"
+	"walrelay/postgres/searchpath"
+	"walrelay/sink/seeds"
 )
 
 // Options configures Run.

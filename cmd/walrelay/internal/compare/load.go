@@ -14,9 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/seeds"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/sink/seeds"
 )
 
 // perWriter is the transactions per second assigned to one connection. It is low because each commit

@@ -20,12 +20,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/app/localdev/child"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
-	"walrelay/internal/store/slot"
+	"walrelay/internal/localdev/child"
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/searchpath"
+	"walrelay/postgres/slot"
 )
 
 // setup is the state shared by the measurements of a run.

@@ -8,9 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/conn/seeds"
-	"walrelay/internal/format/identity"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
+	"walrelay/sink/seeds"
 )
 
 // discoveryPause bounds both the time until the consumer notices a new topic, and the fetch that it must finish first.

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/base/timing"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/deadletter"
+	"walrelay/config"
+	"walrelay/internal/timing"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/setup"
 	"walrelay/relay"
 )
 

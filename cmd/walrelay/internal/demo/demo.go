@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/app/config"
-	"walrelay/internal/app/localdev"
+	"walrelay/config"
+	"walrelay/internal/localdev"
 	"walrelay/migrations"
 	"walrelay/outbox"
 	relaying "walrelay/relay"

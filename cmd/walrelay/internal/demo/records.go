@@ -10,7 +10,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres/deadletter"
 )
 
 // A longer value is shortened, or it would scroll the rest of its record off the screen.

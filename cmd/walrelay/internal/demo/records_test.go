@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres/deadletter"
 )
 
 func TestDisplayed(t *testing.T) {

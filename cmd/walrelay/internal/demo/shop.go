@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/outbox"
 	"walrelay/router"
 )

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/base/pgbugs"
+	"walrelay/postgres/pgbugs"
 	"walrelay/relay"
 )
 

@@ -7,10 +7,10 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/shard"
-	"walrelay/internal/store/state"
+	"walrelay/postgres"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/state"
 	"walrelay/relay"
 )
 

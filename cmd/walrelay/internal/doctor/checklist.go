@@ -8,8 +8,8 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/format/identity"
-	"walrelay/internal/store/table"
+	"walrelay/outbox/identity"
+	"walrelay/postgres/table"
 )
 
 // todo reports an open item of the checklist in docs/guide/production.md. The relay works without it, so

@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/topicdelay"
-	"walrelay/internal/engine/maintenance"
-	"walrelay/internal/store/state"
+	"walrelay/postgres/state"
+	"walrelay/relay/maintenance"
+	"walrelay/sink/topicdelay"
 )
 
 // warnOfFlood precedes the advice to create many topics.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres/deadletter"
 	"walrelay/relay"
 )
 

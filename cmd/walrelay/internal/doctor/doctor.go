@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/state"
+	"walrelay/config"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
 	"walrelay/relay"
 )
 

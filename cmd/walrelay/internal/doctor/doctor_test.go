@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/base/pgbugs"
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
+	"walrelay/postgres/pgbugs"
 )
 
 func TestBugsThatLoseEventsDependOnTheSettings(t *testing.T) {

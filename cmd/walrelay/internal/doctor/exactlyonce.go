@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/engine/delivery"
+	"walrelay/delivery"
 	"walrelay/relay"
 	"walrelay/sink"
 )

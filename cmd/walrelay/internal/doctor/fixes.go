@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // This file has the fixes whose statements depend on more of the catalog than their finding does.

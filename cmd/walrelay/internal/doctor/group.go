@@ -8,9 +8,9 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"walrelay/cmd/walrelay/internal/pipeline"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/outbox"
+	"walrelay/runner"
 )
 
 // tableSet is the checked tables of one OUTBOX_TABLES setting, if there are several.
@@ -79,7 +79,7 @@ func (g Group) withCommonFix() Group {
 	if len(g.Pipelines) > 1 {
 		g.Fix = slices.Clone(g.Fix)
 		for i, step := range g.Fix {
-			g.Fix[i].Text = strings.ReplaceAll(step.Text, pipeline.Program(g.Pipeline)+" migrate ", pipeline.Program(g.Template)+" migrate ")
+			g.Fix[i].Text = strings.ReplaceAll(step.Text, runner.Program(g.Pipeline)+" migrate ", runner.Program(g.Template)+" migrate ")
 		}
 	}
 	return g

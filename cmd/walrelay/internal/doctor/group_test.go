@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 func TestGroupFindings(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // checkLostIdentity warns if the table is a copy of the default outbox in which nothing generates the row id, as after

@@ -8,13 +8,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/config"
-	"walrelay/internal/base/plain"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/monitor"
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/table"
+	"walrelay/config"
+	"walrelay/internal/plain"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/table"
+	"walrelay/relay/monitor"
 )
 
 // The checks in this file find events that the relay never sees as pending rows, so that no backlog reveals them.

@@ -16,11 +16,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/clusterid"
-	"walrelay/internal/conn/kafkameta"
+	"walrelay/internal/timing"
 	"walrelay/relay"
 	"walrelay/router"
+	"walrelay/sink/clusterid"
+	"walrelay/sink/kafkameta"
 )
 
 const (

@@ -5,11 +5,11 @@ import (
 	"strings"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/maintenance"
-	"walrelay/internal/engine/monitor"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 	"walrelay/relay"
+	"walrelay/relay/maintenance"
+	"walrelay/relay/monitor"
 )
 
 // checkPartitions warns if the relay cannot create the daily partitions.

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/monitor"
+	"walrelay/postgres"
 	"walrelay/relay"
+	"walrelay/relay/monitor"
 )
 
 func TestFailingRetentionOfARunningRelayIsNamed(t *testing.T) {

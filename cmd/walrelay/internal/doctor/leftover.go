@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"walrelay/internal/base/size"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
+	"walrelay/internal/size"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
 )
 
 // checkLeftoverSlot warns about the relay's slot in polling mode, in which nothing advances it.

@@ -16,8 +16,8 @@ import (
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/valuehash"
 	"walrelay/decoder"
-	"walrelay/internal/format/identity"
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
+	"walrelay/outbox/identity"
 )
 
 // This file pairs the records of another producer with their rows. It keeps hashes instead of

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
 	"walrelay/migrations"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
 	"walrelay/relay"
 )
 

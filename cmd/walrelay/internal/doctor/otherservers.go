@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 
-	"walrelay/internal/base/size"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
+	"walrelay/internal/size"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
 )
 
 // checkOtherServers looks for the relay's slot on the other hosts of DATABASE_URL. A former primary keeps

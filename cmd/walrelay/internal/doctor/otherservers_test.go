@@ -3,7 +3,7 @@ package doctor
 import (
 	"testing"
 
-	"walrelay/internal/store/slot"
+	"walrelay/postgres/slot"
 )
 
 func TestOnlyAnAbandonedCopyOfTheSlotIsReported(t *testing.T) {

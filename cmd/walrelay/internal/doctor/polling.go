@@ -5,9 +5,9 @@ import (
 	"fmt"
 
 	"walrelay/cmd/walrelay/internal/advice"
-	"walrelay/internal/base/plain"
-	"walrelay/internal/store/table"
+	"walrelay/internal/plain"
 	"walrelay/polling"
+	"walrelay/postgres/table"
 	"walrelay/relay"
 )
 

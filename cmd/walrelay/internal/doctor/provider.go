@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // provider is the managed service or operator that runs the server. It determines how settings are

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/seeds"
+	"walrelay/sink/seeds"
 )
 
 // sampledOffsets is how many of the latest offsets of each partition are read.

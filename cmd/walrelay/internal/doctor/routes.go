@@ -10,9 +10,9 @@ import (
 
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/format/identity"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
+	"walrelay/postgres"
 	"walrelay/router"
 )
 

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/base/timing"
+	"walrelay/internal/timing"
 	"walrelay/polling"
 	"walrelay/relay"
 	"walrelay/replication"

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/cmd/walrelay/internal/http"
-	"walrelay/internal/app/config"
+	"walrelay/config"
+	"walrelay/runner/http"
 )
 
 // settings checks the environment and the HTTP address. It returns the parts that cannot be

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"walrelay/internal/store/shard"
-	"walrelay/internal/store/state"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/state"
 	"walrelay/relay"
 )
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"walrelay/cmd/walrelay/internal/fleet"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // shared holds the results of the checks that are the same for all tables of one OUTBOX_TABLES setting.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
 )
 
 // checkSlotSettings checks the settings of PostgreSQL 17 and later that can block or invalidate the slot.

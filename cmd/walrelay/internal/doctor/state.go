@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/catalog"
-	"walrelay/internal/store/state"
+	"walrelay/postgres/catalog"
+	"walrelay/postgres/state"
 	"walrelay/relay"
 )
 

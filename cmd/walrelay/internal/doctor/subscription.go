@@ -3,8 +3,8 @@ package doctor
 import (
 	"context"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/state"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
 )
 
 // checkSubscription warns if logical replication writes to the outbox. It reports whether the

@@ -6,7 +6,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/advice"
-	"walrelay/internal/store/state"
+	"walrelay/postgres/state"
 )
 
 // tableChecklist reports what the relay cannot do yet, because of the table or the way it is used.

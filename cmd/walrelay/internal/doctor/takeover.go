@@ -5,11 +5,11 @@ import (
 	"errors"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/handover"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
 	"walrelay/relay"
+	"walrelay/replication/slotlifecycle"
 )
 
 // checkFirstStream checks how streaming would begin. At the first start, an existing slot may also
@@ -74,14 +74,14 @@ func (d *database) checkLostSlot(ctx context.Context, stored state.State) {
 		next = state.Gap{Cause: state.CauseSlotGone, Open: true, WALOnly: true}
 	}
 
-	action := handover.Plan(handover.Facts{
+	action := slotlifecycle.Plan(slotlifecycle.Facts{
 		Keep: d.outbox.AfterPublish == checkpoint.Keep, MayPoll: d.cfg.Relay.Mode == relay.Auto, LeavingKeep: leavesKeep,
 		Slot: true, Publication: d.status.Publication, HasPublishedAt: d.server.HasPublishedAt, HasState: true,
 	}.WithState(stored, record, next))
 	switch {
-	case action.Question == handover.PublishUnmarked:
+	case action.Question == slotlifecycle.PublishUnmarked:
 		err = relay.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
-	case action.Step == handover.PollFirst || action.Step == handover.CopyThenStream: // the recovery is under way
+	case action.Step == slotlifecycle.PollFirst || action.Step == slotlifecycle.CopyThenStream: // the recovery is under way
 		return
 	default:
 		err = action.KeepRefusal(t)

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"walrelay/decoder"
-	"walrelay/internal/format/identity"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 	"walrelay/router"
 )
 

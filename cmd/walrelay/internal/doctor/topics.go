@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/conn/kafkameta"
 	"walrelay/sink"
+	"walrelay/sink/kafkameta"
 )
 
 // topic is the metadata of an existing topic or of one that the relay would create.

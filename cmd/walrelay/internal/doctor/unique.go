@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/table"
 )
 
 // checkUniqueIDs warns if nothing makes the row ids unique, and fails if pending rows already share one.

@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/slot"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
 )
 
 // capacity holds the server's replication limits and their current use.

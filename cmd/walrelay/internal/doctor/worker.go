@@ -9,9 +9,9 @@ import (
 	"strings"
 	"sync"
 
-	"walrelay/internal/base/plain"
-	"walrelay/internal/format/identity"
-	"walrelay/internal/store/state"
+	"walrelay/internal/plain"
+	"walrelay/outbox/identity"
+	"walrelay/postgres/state"
 )
 
 const recordsCheck = "records"

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/cmd/walrelay/internal/pipeline"
-	"walrelay/internal/app/config"
+	"walrelay/config"
+	"walrelay/runner"
 )
 
 // Fleet is the tables of one OUTBOX_TABLES setting, and those on which a command has failed so far.
@@ -87,7 +87,7 @@ func (f *Fleet) Err() error {
 
 	for _, message := range messages {
 		if all := names[message]; len(all) == 1 {
-			e.lines = append(e.lines, fmt.Sprintf("pipeline %s: %s", all[0], pipeline.Hints(all[0], message)))
+			e.lines = append(e.lines, fmt.Sprintf("pipeline %s: %s", all[0], runner.Hints(all[0], message)))
 		} else {
 			e.lines = append(e.lines, fmt.Sprintf("pipelines %s: %s", strings.Join(all, ", "), message))
 		}

@@ -6,14 +6,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/config"
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/leader"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/config"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 const (

@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/decoder"
-	"walrelay/internal/store/catalog"
-	"walrelay/internal/store/deadletter"
 	"walrelay/outbox"
+	"walrelay/postgres/catalog"
+	"walrelay/postgres/deadletter"
 	"walrelay/router"
 )
 

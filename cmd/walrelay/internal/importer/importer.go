@@ -15,7 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/outbox"
 )
 

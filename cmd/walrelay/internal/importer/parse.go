@@ -15,7 +15,7 @@ import (
 	"github.com/tailscale/hujson"
 	"golang.org/x/text/encoding/charmap"
 
-	"walrelay/internal/base/plain"
+	"walrelay/internal/plain"
 )
 
 const (

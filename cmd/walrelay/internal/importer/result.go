@@ -10,7 +10,7 @@ import (
 	"strings"
 	"unicode"
 
-	"walrelay/internal/base/plain"
+	"walrelay/internal/plain"
 )
 
 // Result holds the settings for the imported connectors and the report on their properties.

@@ -12,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/conn/searchpath"
 	"walrelay/outbox"
+	"walrelay/postgres/searchpath"
 )
 
 // Limits on the sample: rows per table, and characters per value.

@@ -6,7 +6,7 @@ import (
 	"unicode"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/base/plain"
+	"walrelay/internal/plain"
 )
 
 // Env formats the settings that need no decision as an environment file. It refuses a value that a

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // A shell interprets each line, whereas Docker's --env-file passes it on verbatim.

@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/config"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // Candidate is a table that is, or resembles, an outbox.

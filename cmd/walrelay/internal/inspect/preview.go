@@ -11,14 +11,14 @@ import (
 
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
+	"walrelay/config"
 	"walrelay/decoder"
-	"walrelay/internal/app/config"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/format/identity"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
 	"walrelay/migrations"
+	"walrelay/outbox/identity"
+	"walrelay/postgres"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 	"walrelay/relay"
 )
 

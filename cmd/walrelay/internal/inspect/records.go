@@ -12,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 	"walrelay/router"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // countTimeout bounds the row count, which scans the whole table.

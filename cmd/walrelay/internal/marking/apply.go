@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/leader"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/leader"
 )
 
 const (

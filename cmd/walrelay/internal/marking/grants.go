@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // relayRolesSQL lists the roles that were granted what only a relay of this outbox needs together: UPDATE on

@@ -7,9 +7,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // objectName appends a suffix to a table's name. If that must be shortened, a checksum keeps the names of partitions distinct.

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // orderDefault reads the clock instead of a sequence, which would change the writer's lastval().

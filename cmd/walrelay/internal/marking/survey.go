@@ -10,11 +10,11 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // Options describes the outbox with the relay's present settings.

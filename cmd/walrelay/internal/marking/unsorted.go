@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/table"
+	"walrelay/postgres/table"
 )
 
 // readUnsortedRows notes if publishing the existing rows would be slow. A relay that leaves keep only marks them.

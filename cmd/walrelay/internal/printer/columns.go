@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // printColumns prints an aligned table and wraps long cells. widths has the maximum width of each

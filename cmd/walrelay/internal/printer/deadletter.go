@@ -16,8 +16,8 @@ import (
 	"unicode/utf8"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
 	"walrelay/sink"
 )
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres/deadletter"
 )
 
 var deadLetteredAt = time.Date(2026, 1, 31, 3, 12, 9, 0, time.UTC)

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // terminalWidth is the assumed width of a terminal.

@@ -8,8 +8,8 @@ import (
 
 	"walrelay/cmd/walrelay/internal/inspect"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/base/plain"
-	"walrelay/internal/conn/postgres"
+	"walrelay/internal/plain"
+	"walrelay/postgres"
 )
 
 const NextSteps = `

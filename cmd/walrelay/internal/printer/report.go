@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 	"walrelay/relay"
 )
 

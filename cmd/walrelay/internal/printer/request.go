@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres/deadletter"
 )
 
 // maxResultLines limits how many rows or topics are listed individually.

@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	"walrelay/internal/app/config"
+	"walrelay/config"
 )
 
 // Settings prints each setting's name and default, and below them its description.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
 )
 
 // PublishedRows returns the SQL condition that row t was published. It excludes dead-lettered and

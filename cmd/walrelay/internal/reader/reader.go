@@ -11,10 +11,10 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/decoder"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/searchpath"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // closeTimeout bounds a graceful close of the connection.

@@ -11,9 +11,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/deadletter"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
 )
 
 // A scan reads the table in windows of consecutive row ids, one statement each, so that no snapshot

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/conn/seeds"
+	"walrelay/sink/seeds"
 )
 
 // describeTimeout is short because a dry run otherwise works without Kafka.

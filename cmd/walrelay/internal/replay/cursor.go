@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // idCursor lists the ids of the matching rows in replay order, unless that is the order of integer row ids.

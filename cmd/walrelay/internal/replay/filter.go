@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
+	"walrelay/postgres"
 )
 
 // Rows is an inclusive range of row ids in text form. An empty bound is open.

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/base/timing"
-	"walrelay/internal/engine/delivery"
-	"walrelay/internal/format/identity"
+	"walrelay/delivery"
+	"walrelay/internal/timing"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 	"walrelay/router"
 	"walrelay/sink"
 )

@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/decoder"
-	"walrelay/internal/base/timing"
-	"walrelay/internal/engine/setup"
-	"walrelay/internal/format/identity"
-	"walrelay/internal/store/table"
+	"walrelay/internal/timing"
+	"walrelay/outbox/identity"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/table"
 	"walrelay/router"
 	"walrelay/sink"
 )

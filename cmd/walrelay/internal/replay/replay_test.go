@@ -15,10 +15,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"walrelay/cmd/walrelay/internal/reader"
+	"walrelay/config"
 	"walrelay/decoder"
-	"walrelay/internal/app/config"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres/table"
 )
 
 // The rate is independent of timer jitter, and an outage is not followed by a burst.

@@ -9,8 +9,8 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/router"
 )
 

@@ -6,8 +6,8 @@ import (
 	"strconv"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // span is the range of positions (after, to]. A row's position is its id if ids give the order, and

@@ -7,7 +7,7 @@ import (
 	"hash/maphash"
 	"strconv"
 
-	"walrelay/internal/format/textscan"
+	"walrelay/internal/textscan"
 )
 
 // The seed is random, so a collision does not recur in the next process.

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"walrelay/internal/app/localdev"
+	"walrelay/internal/localdev"
 	"walrelay/test/harness"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"walrelay/decoder"
-	"walrelay/internal/store/rowstatus"
+	"walrelay/internal/rowstatus"
 )
 
 const overridden = "overridden by a setting"

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
 	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // Guess is the analysis of a table. If Refused is set, the table cannot be published and only Table

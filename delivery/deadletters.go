@@ -1,0 +1,266 @@
+package delivery
+
+import (
+	"cmp"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/checkpoint"
+	"walrelay/outbox"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/table"
+)
+
+// Router is the only source of an event's topic and record key. See router.Router.
+type Router interface {
+	Known(*outbox.Event) (topic string)
+	Allows(topic string) bool
+	Key(*outbox.Event) []byte
+}
+
+// DeadLetters buffers rows for the dead-letter table, and logs and counts them. Only the active
+// session's goroutine may modify it.
+type DeadLetters struct {
+	Buffer    *checkpoint.DeadLetterBuffer
+	Diversion Diversion
+	Program   table.Program
+	KeyLimit  deadletter.KeyLimit // constant
+	Memory    MemoryCounter       // may be nil
+
+	known Known
+
+	// former stands in for Buffer in a relay that halts, and knows only the completed dead letters. See SetFormer.
+	former *checkpoint.DeadLetterBuffer
+
+	// Discarded, if set, counts the unpublishable rows that got no dead letter because they were marked.
+	Discarded prometheus.Counter
+
+	log    *slog.Logger
+	rows   *prometheus.CounterVec
+	router Router
+
+	threshold    int // the highest of warnThresholds currently reached
+	nearKeyLimit bool
+	reserved     int64                // bytes in Memory
+	lines        map[string]*rowsLine // by message; only the Settler's goroutine uses it
+
+	count    atomic.Int64 // dead letters not yet published or discarded, including buffered ones
+	rejected atomic.Int64 // poison rows since the process started
+	skipped  atomic.Int64
+}
+
+// warnThresholds are the numbers of dead letters at which a warning is logged.
+var warnThresholds = [...]int{1_000, 10_000, 100_000}
+
+// NewDeadLetters registers the dead-letter metrics.
+func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkpoint.DeadLetterBuffer, router Router) *DeadLetters {
+	d := &DeadLetters{Buffer: letters, KeyLimit: deadletter.KeyLimitFor(0), log: log, router: router}
+	d.rows = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."},
+		[]string{"reason"})
+	for _, reason := range []checkpoint.DeadLetterReason{checkpoint.Poison, checkpoint.Blocked, checkpoint.Paused} {
+		d.rows.WithLabelValues(string(reason))
+	}
+
+	reg.MustRegister(d.rows)
+	if letters != nil {
+		d.lines = make(map[string]*rowsLine)
+		letters.OnResult = d.report
+	}
+
+	return d
+}
+
+// Topic returns the topic of an event, ignoring an invalid per-row override. It returns "" if the
+// event cannot be routed.
+func (d *DeadLetters) Topic(ev *outbox.Event) string { return d.router.Known(ev) }
+
+// Key returns the record key of an event as the dead-letter table stores it.
+func (d *DeadLetters) Key(ev *outbox.Event) []byte { return d.known.KeyFormat.Stored(d.router.Key(ev)) }
+
+// Reject dead-letters a row that failed with err. If that is not possible, it returns the error
+// with which the relay must halt. ev may be incomplete.
+func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Position, err error) *PoisonError {
+	on, why := d.Buffer.Enabled()
+	if !row.IsComplete() { // a row without ids cannot be copied from the outbox
+		var columns checkpoint.DeadLetterColumns
+		if on {
+			columns = d.Buffer.Columns()
+		}
+		advice := renameAdvice(err, columns)
+		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: cmp.Or(advice, why), mayBeRenamed: advice != ""}
+	}
+	if !on {
+		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: why}
+	}
+
+	letter := CauseOf(err)
+	letter.KeyUnknown = ev.KeyUnread
+	letter.KeepRecord = errors.Is(err, ErrPayloadUnknown)
+	d.add(ev, row, at, letter)
+
+	if letter.Reason != checkpoint.Poison {
+		return nil
+	}
+	if !d.Buffer.BlocksKeys() { // later rows overtake this one, so it needs its dead letter even if the session ends first
+		d.Buffer.MarkRejected(row, err)
+	}
+
+	d.rejected.Add(1)
+	return nil
+}
+
+// Covers reports whether a streamed row was dead-lettered before, so that the stream must not publish it.
+// It may miss a row that blocks its key, which BlockReason finds.
+func (d *DeadLetters) Covers(row checkpoint.Row, at outbox.Position, committed time.Time) bool {
+	if len(d.known.Unblocking) > 0 && d.known.Unblocking[row.WithOrigin(0, 0)] == (outbox.Position{LSN: at.LSN, Ordinal: at.Ordinal}) {
+		return true
+	}
+
+	if origin, done := d.known.Completed[row.WithOrigin(0, 0)]; done && origin.Precedes(at.LSN, committed) {
+		return false // the writer has sent the event again, for example after correcting it
+	}
+	return cmp.Or(d.Buffer, d.former).DoneAt(row, at)
+}
+
+// AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic or the
+// topic is diverted, and reports whether it did. It returns false for a row whose topic or key is
+// unknown: that row must be dead-lettered as unpublishable, which blocks every row that could follow it.
+// So must a row of an unlisted topic, so that operators can select all such rows by their code.
+func (d *DeadLetters) AddIfBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position) bool {
+	reason := d.BlockReason(ev, row, at)
+	if reason != "" {
+		d.AddBlocked(ev, row, at, reason)
+	}
+	return reason != ""
+}
+
+// BlockReason returns why the row must wait in the dead-letter table, or "".
+func (d *DeadLetters) BlockReason(ev *outbox.Event, row checkpoint.Row, at outbox.Position) checkpoint.DeadLetterReason {
+	if d.Buffer.BlockedKeys().Len() == 0 && len(d.Diversion.topics) == 0 {
+		return ""
+	}
+
+	topic := d.Topic(ev)
+	switch {
+	case topic == "", ev.KeyUnread:
+	case d.Buffer.BlockedKeys().Blocks(topic, d.Key(ev), at) && d.router.Allows(topic):
+		return checkpoint.Blocked
+	case slices.Contains(d.Diversion.topics, topic) && row.IsComplete() && d.router.Allows(topic):
+		return checkpoint.Paused
+	}
+
+	return ""
+}
+
+// AddBlocked dead-letters a row for the reason that BlockReason returned.
+func (d *DeadLetters) AddBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position, reason checkpoint.DeadLetterReason) {
+	d.add(ev, row, at, checkpoint.DeadLetter{Reason: reason})
+}
+
+func (d *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Position, letter checkpoint.DeadLetter) {
+	if letter.Topic == "" {
+		letter.Topic = d.Topic(ev)
+	}
+	d.Buffer.Add(row, d.Key(ev), at, letter)
+	d.count.Add(1)
+	d.onResize()
+}
+
+// SetRows sets the number of open dead letters at the start of a session. The count stays accurate
+// because only the leader adds or completes dead letters.
+func (d *DeadLetters) SetRows(rows int) {
+	d.count.Store(int64(rows))
+	d.onResize()
+}
+
+// Rows returns the number of dead letters that are neither published nor discarded.
+func (d *DeadLetters) Rows() int { return int(d.count.Load()) }
+
+func (d *DeadLetters) onResize() {
+	keys, _ := d.Buffer.Counts()
+	d.ReserveMemory(keys, len(d.known.Completed)+len(d.known.Unblocking))
+	d.warnIfGrowing(keys)
+}
+
+// warnIfGrowing logs each time the count rises past one of warnThresholds, or the blocked keys come near their limit.
+func (d *DeadLetters) warnIfGrowing(keys int) {
+	rows := d.Rows()
+	reached := 0
+	for _, n := range warnThresholds {
+		if rows >= n {
+			reached = n
+		}
+	}
+
+	if reached > d.threshold {
+		d.log.Warn("dead letters are accumulating", "rows", rows,
+			"remedy", "find the cause with "+d.Program.Command("dead-letter list")+", fix it, then run "+d.Program.Command("dead-letter retry"))
+	}
+	d.threshold = reached
+
+	near := d.KeyLimit.Near(keys)
+	if near && !d.nearKeyLimit {
+		d.log.Warn("many keys are blocked: above the limit, the relay cannot start or reconnect", "keys", keys, "limit", int(d.KeyLimit),
+			"remedy", deadletter.KeyAdvice(keys))
+	}
+	d.nearKeyLimit = near
+}
+
+// WarnIfOmitted logs if a stream that starts at an LSN can deliver dead-lettered rows that Covers does not know.
+// replays is StreamStart.Replays.
+func (d *DeadLetters) WarnIfOmitted(confirmed pglogrepl.LSN, replays bool) {
+	if slices.ContainsFunc(d.known.Omitted, func(o deadletter.Omitted) bool { return o.Replayable(confirmed, replays) }) {
+		d.log.Warn("the slot can replay more dead-lettered events than the relay remembers: older ones may be published, even if they were retried or discarded",
+			"limit", deadletter.MaxRemembered, "lsn", confirmed.String())
+	}
+}
+
+// CauseOf converts an error to the metadata of a dead letter. An error with a DeadLetter method
+// supplies the topic and the error code.
+func CauseOf(err error) checkpoint.DeadLetter {
+	letter := checkpoint.DeadLetter{Reason: checkpoint.Poison, Code: "rejected", Err: err.Error()}
+	var known interface {
+		error
+		DeadLetter() (topic, code string)
+	}
+	if errors.As(err, &known) {
+		letter.Topic, letter.Code = known.DeadLetter()
+	}
+
+	if _, paused := errors.AsType[*PausedError](err); paused {
+		letter.Reason = checkpoint.Paused
+		letter.Code = ""
+		letter.Err = ""
+	}
+
+	return letter
+}
+
+// RowGoneError returns the error for a row that cannot be dead-lettered, because the application
+// has deleted it and its WAL record was too large to buffer.
+func (d *DeadLetters) RowGoneError(row checkpoint.Row) error {
+	letter := d.Buffer.Get(row)
+	why := letter.Err
+	switch letter.Reason {
+	case checkpoint.Blocked:
+		why = "an earlier row with the same key and topic is dead-lettered"
+	case checkpoint.Paused:
+		why = (&PausedError{Topic: letter.Topic, Program: d.Program}).Error()
+	}
+
+	return &PoisonError{Row: row, Position: letter.Position, Err: errors.New(why),
+		HaltReason: "the application has deleted the row, and it is too large to rebuild from the WAL"}
+}
+
+// PoisonTotal returns the number of poison rows since the process started, whether or not their dead letters were stored.
+func (d *DeadLetters) PoisonTotal() float64 { return float64(d.rejected.Load()) }
+
+// Skipped returns the number of rows since the process started that were marked or deleted before they got their dead letters.
+func (d *DeadLetters) Skipped() int64 { return d.skipped.Load() }

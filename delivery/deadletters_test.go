@@ -1,0 +1,104 @@
+package delivery
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/checkpoint"
+	"walrelay/outbox"
+	"walrelay/postgres/deadletter"
+)
+
+// Each threshold is logged once, and again after the count has dropped below it.
+func TestDeadLetterThresholdWarnings(t *testing.T) {
+	var log strings.Builder
+	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), checkpoint.NewDeadLetterBuffer(true), oneTopic{})
+	expect := func(want int, cond string) {
+		t.Helper()
+		if got := strings.Count(log.String(), "are accumulating"); got != want {
+			t.Errorf("%s: %d warnings, want %d", cond, got, want)
+		}
+	}
+
+	h.Buffer.Begin(checkpoint.DeadLetterColumns{}, checkpoint.BlockedKeys{}, nil)
+	h.SetRows(998)
+	row := checkpoint.Row{EventID: outbox.EventID{1}}
+	for row.RowID = 1; row.RowID < 4; row.RowID++ {
+		expect(int(row.RowID)/3, "before the row")
+		if err := h.Reject(&outbox.Event{}, row, outbox.Position{}, errors.New("no")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expect(1, "1001 rows")
+
+	h.SetRows(20_000)
+	expect(2, "20000 rows")
+	h.SetRows(15_000)
+	expect(2, "a few less")
+
+	h.SetRows(10)
+	h.SetRows(1_000)
+	expect(3, "again")
+	if h.Rows() != 1_000 {
+		t.Errorf("Rows() = %d, want 1000", h.Rows())
+	}
+}
+
+// unlistedTopic is a router whose only topic is outside ROUTER_TOPIC_ALLOW.
+type unlistedTopic struct{ oneTopic }
+
+func (unlistedTopic) Allows(string) bool { return false }
+
+// Each such row needs its own error, or dead-letter discard --code unroutable would remove only the first of a key.
+func TestRowOfAnUnlistedTopicIsNotBlocked(t *testing.T) {
+	for router, want := range map[Router]checkpoint.DeadLetterReason{oneTopic{}: checkpoint.Blocked, unlistedTopic{}: ""} {
+		h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), checkpoint.NewDeadLetterBuffer(true), router)
+		var keys checkpoint.BlockedKeys
+		keys.Block("t", []byte("a"), outbox.Position{})
+		h.Buffer.Begin(checkpoint.DeadLetterColumns{}, keys, nil)
+
+		row := checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}
+		if got := h.BlockReason(&outbox.Event{AggregateID: []byte("a")}, row, outbox.Position{}); got != want {
+			t.Errorf("%T: reason %q, want %q", router, got, want)
+		}
+	}
+}
+
+type byteCount int64
+
+func (c *byteCount) AddDeadLetterBytes(bytes int64) { *c += byteCount(bytes) }
+
+func TestBlockedKeysReserveMemory(t *testing.T) {
+	var reserved byteCount
+	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), checkpoint.NewDeadLetterBuffer(true), oneTopic{})
+	h.Memory = &reserved
+	for _, session := range []struct{ keys, mib int }{{100, 0}, {70_000, 2}, {0, 0}} {
+		var keys checkpoint.BlockedKeys
+		for key := range session.keys {
+			keys.Block("t", fmt.Append(nil, key), outbox.Position{})
+		}
+		h.Buffer.Begin(checkpoint.DeadLetterColumns{}, keys, nil)
+		h.SetRows(session.keys)
+		if int(reserved) != session.mib<<20 {
+			t.Errorf("%d keys reserve %d bytes, want %d MiB", session.keys, reserved, session.mib)
+		}
+	}
+}
+
+func TestWarningAboutForgottenDeadLetters(t *testing.T) {
+	for confirmed, warns := range map[pglogrepl.LSN]bool{100: true, 101: false} {
+		var log strings.Builder
+		h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), nil, oneTopic{})
+		h.known.Omitted = []deadletter.Omitted{{}, {Commit: 100}}
+		h.WarnIfOmitted(confirmed, false)
+		if strings.Contains(log.String(), "than the relay remembers") != warns {
+			t.Errorf("with the slot at %d, want a warning (%t), got %q", confirmed, warns, &log)
+		}
+	}
+}

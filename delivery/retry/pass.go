@@ -1,0 +1,178 @@
+package retry
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"walrelay/checkpoint"
+	"walrelay/delivery"
+	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/table"
+)
+
+// retryPass publishes the dead letters that are no longer blocked, oldest first. It is the row
+// handler and the settler of its publisher.
+type retryPass struct {
+	*checkpoint.Settler
+	publisher *delivery.BatchPublisher
+	retrier   *Retrier
+	info      table.Info
+	schema    deadletter.Schema
+
+	adoptsRows bool // see Settle
+
+	// The current batch's failures, and the keys that they block. In later batches the query excludes those keys.
+	failed  []deadletter.Failure
+	blocked checkpoint.BlockedKeys
+}
+
+// selectPublishable selects the dead letters that are ready to be published.
+func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) delivery.Query {
+	where := deadletter.For(rt.configured).PublishableSQL(schema, rt.shared.DeadLetters.Buffer.BlocksKeys())
+	q := rt.selectDeadLetters(info, schema.ForPublishing(), where)
+	q.Check = schema.CheckComplete
+	return q
+}
+
+// newRetryPass prepares a publisher whose filter is the paused topics.
+func (rt *Retrier) newRetryPass(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema) (r *retryPass, err error) {
+	store := deadletter.For(rt.configured)
+	r = &retryPass{Settler: store.NewSettler(conn.Conn, info, schema), retrier: rt, info: info, schema: schema}
+	r.publisher, err = delivery.NewBatchPublisher(ctx, conn, rt.selectPublishable(info, schema), r, r, rt.record)
+	if err != nil {
+		return nil, err
+	}
+
+	rt.shared.Publisher.Revalidate()
+	return r, nil
+}
+
+func (r *retryPass) Begin(b *delivery.Batch) {
+	r.blocked = checkpoint.BlockedKeys{}
+	withdraw := func(ev *outbox.Event, row checkpoint.Row, token uint64, why error) delivery.Follows {
+		_ = r.Reject(b, ev, row, token, why) // always nil
+		return func(later *outbox.Event, _ uint64) bool { return !r.Admit(b, later, checkpoint.Row{}) }
+	}
+	b.Window.EnableResend(delivery.ResendOptions{CheckLease: r.retrier.shared.Lease.Check, Withdraw: withdraw})
+}
+
+func (r *retryPass) Identify(ev *outbox.Event) checkpoint.Row { return r.schema.RowOf(ev) }
+
+func (r *retryPass) Admit(_ *delivery.Batch, ev *outbox.Event, _ checkpoint.Row) bool {
+	letters := r.retrier.shared.DeadLetters
+	return r.blocked.Len() == 0 || !r.blocked.Blocks(letters.Topic(ev), letters.Key(ev), outbox.Position{})
+}
+
+func (r *retryPass) Reject(b *delivery.Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
+	letters := r.retrier.shared.DeadLetters
+	cause := delivery.CauseOf(why)
+	topic := letters.Topic(ev)
+	cause.Topic = cmp.Or(cause.Topic, topic)
+
+	switch {
+	case !letters.Buffer.BlocksKeys():
+	case ev.KeyUnread:
+		r.blocked.BlockAll(topic, outbox.Position{})
+	default:
+		r.blocked.Block(topic, letters.Key(ev), outbox.Position{})
+	}
+
+	r.failed = append(r.failed, deadletter.Failure{Row: row, Cause: cause, Err: why})
+	b.Window.Tracker.Withdraw(token)
+	return nil
+}
+
+// Settle marks dead letters as published. An outbox row is still pending if it was locked when it
+// was dead-lettered. With adoptsRows, which exactly-once needs, the next publisher inherits such
+// rows and settles them without publishing them again.
+func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, outcomes []checkpoint.Outcome) ([]checkpoint.Outcome, error) {
+	outcomes, err := r.Settler.Settle(ctx, letters, outcomes)
+	if err != nil {
+		return outcomes, err
+	}
+	if !r.adoptsRows {
+		return outcomes, nil
+	}
+
+	pending, err := r.pendingOutboxRows(ctx, letters)
+	carried := &r.retrier.shared.Carried
+	carried.Unsettled = append(carried.Unsettled, pending...)
+	r.publisher.AlsoListed = carried.Unsettled
+	return outcomes, err
+}
+
+// pendingOutboxRows returns the pending outbox rows of the dead letters.
+func (r *retryPass) pendingOutboxRows(ctx context.Context, letters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
+	o := r.retrier.marking
+	keys := r.info.Model.Keys
+	generation := r.info.IDGeneration.Value
+
+	// Skip dead letters from before a sequence restart: their row ids may now belong to new events.
+	letters = slices.DeleteFunc(slices.Clone(letters), func(p checkpoint.Pending) bool { return p.Row.Generation() != generation })
+	ids, events := checkpoint.KeyStrings(letters)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	// CASE keeps the planner from using the partial polling index, which would scan the backlog for each row.
+	sql := fmt.Sprintf("/* walrelay:locked */ SELECT concat(w.id), concat(w.event_id) FROM %s AS w (id, event_id) "+
+		"JOIN (SELECT * FROM %s WHERE CASE WHEN %s THEN true END) o ON %s",
+		keys.Unnest("$1", "$2"), o.Table.SQL(), o.PendingSQL(r.info), keys.JoinSQL("o"))
+	rows, err := r.publisher.Conn.Query(ctx, sql, ids, events)
+	if err != nil {
+		return nil, fmt.Errorf("find pending outbox rows of retried dead letters: %w", err)
+	}
+
+	err = keys.Scan(rows, func(row checkpoint.Row) error {
+		pending = append(pending, checkpoint.Pending{Row: row.WithOrigin(generation, 0)})
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("find pending outbox rows of retried dead letters: %w", err)
+	}
+
+	return pending, nil
+}
+
+// finishBatch records the failures of a batch that has ended with err. It does so after Kafka's errors too, or the
+// rows would stay marked as rejected, and fail with an outdated error once their cause is fixed.
+func (r *retryPass) finishBatch(ctx context.Context, err error) error {
+	if err != nil && !errors.As(err, new(*delivery.PublishError)) {
+		return err
+	}
+	return cmp.Or(err, r.recordFailures(ctx))
+}
+
+// recordFailures stores the failed retries of a batch in one statement. There can be thousands, and
+// publishing waits meanwhile.
+func (r *retryPass) recordFailures(ctx context.Context) error {
+	if len(r.failed) == 0 {
+		return nil
+	}
+
+	rt := r.retrier
+	var last *deadletter.Failure // the last poison row
+	poison := 0
+	for i, f := range r.failed {
+		rt.shared.DeadLetters.Buffer.MarkRejected(f.Row, nil)
+		if f.Cause.Reason == checkpoint.Poison {
+			last = &r.failed[i]
+			poison++
+		}
+	}
+
+	if err := deadletter.For(rt.marking).RecordFailures(ctx, r.publisher.Conn.Conn, r.schema, r.failed); err != nil {
+		return err
+	}
+
+	if last != nil {
+		rt.shared.Log.Warn("dead letters still cannot be published", "rows", poison, "row", last.Row.ID(), "event_id", last.Row.Event(), "error", last.Err)
+	}
+
+	r.failed = r.failed[:0]
+	return nil
+}

@@ -1,0 +1,28 @@
+package retry
+
+import (
+	"io"
+	"log/slog"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/checkpoint"
+	"walrelay/delivery"
+	"walrelay/outbox"
+	"walrelay/postgres/table"
+)
+
+// newRetrier returns a Retrier with batches of 10 rows and no source.
+func newRetrier(logTo io.Writer, blocksKeys bool) *Retrier {
+	log := slog.New(slog.NewTextHandler(logTo, nil))
+	letters := delivery.NewDeadLetters(prometheus.NewRegistry(), log, checkpoint.NewDeadLetterBuffer(blocksKeys), byAggregate{})
+	shared := &delivery.Shared{DeadLetters: letters, Log: log, Tables: delivery.NoTables{}, Guarantee: delivery.AtLeastOnce{}}
+	return New(Options{Shared: shared, BatchRows: 10, Configured: new(table.Outbox), Marking: new(table.Outbox)})
+}
+
+// byAggregate takes the topic from the aggregate type, and the key from the aggregate id.
+type byAggregate struct{}
+
+func (byAggregate) Known(ev *outbox.Event) string { return string(ev.AggregateType) }
+func (byAggregate) Allows(string) bool            { return true }
+func (byAggregate) Key(ev *outbox.Event) []byte   { return ev.AggregateID }

@@ -1,0 +1,166 @@
+// Package setup builds the table.Outbox that the settings describe. The relay and every command get
+// theirs here, so that they agree on the table's rows, its slot and its publication.
+package setup
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/outbox"
+	"walrelay/outbox/identity"
+	"walrelay/postgres"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+	"walrelay/router"
+)
+
+// Settings are the settings that concern the outbox table. A command gets them from config.Config.Setup.
+type Settings struct {
+	Database, URLFile string // DATABASE_URL, and the file that it was read from
+	Outbox            outbox.Config
+	AfterPublish      checkpoint.AfterPublish
+	KeepDeadLetters   bool
+	PublishExisting   bool // RELAY_EXISTING_ROWS=publish
+	Router            router.Config
+	Partitioner       string
+
+	RowLimit int  // bytes; also limits a value that the router expands. 0 is no limit.
+	Encoded  bool // a value may be sent as Avro or Protobuf, which can be far smaller than its JSON
+
+	Slot, Publication string // as configured; Outbox.Describe resolves default names
+	MessagePrefix     string
+
+	Shard   shard.ID // the zero value is the whole table
+	OID     uint32   // if not 0, statements fail once the name belongs to another table
+	Program table.Program
+	Dial    postgres.DialFunc // nil uses the network
+
+	readOnly bool // see ForReading
+}
+
+// LargestRecord is the highest KAFKA_MAX_MESSAGE_BYTES.
+const LargestRecord = 64 << 20
+
+// valueLimit returns the size above which the router stops building a value. Below it, the sink
+// checks the record, and can report its exact size.
+func (s Settings) valueLimit() int {
+	if s.Encoded {
+		return max(s.RowLimit, LargestRecord)
+	}
+	return s.RowLimit
+}
+
+// ExpansionError rejects a row whose record has grown too large to be sent.
+type ExpansionError struct {
+	Topic string
+	Limit int // bytes
+}
+
+func (e *ExpansionError) Error() string {
+	return fmt.Sprintf("topic %q: the record takes more than %d bytes with ROUTER_EXPAND_JSON: "+
+		"raise KAFKA_MAX_MESSAGE_BYTES, and the topic's max.message.bytes if that is lower", e.Topic, e.Limit)
+}
+
+// DeadLetter returns the topic and the error code, which are those of a record that the sink finds too large.
+func (e *ExpansionError) DeadLetter() (topic, code string) { return e.Topic, "too_large" }
+
+// ForReading returns the settings for a command that only reads rows. Its role needs no privilege to change them.
+func (s Settings) ForReading() Settings {
+	s.readOnly = true
+	return s
+}
+
+// Outbox returns the table without the columns that only the router needs. It suits the commands
+// that build no record, which must work during an incident even if such a column is missing. It does
+// not connect.
+func Outbox(s Settings) (*table.Outbox, error) {
+	o, err := table.NewOutbox(s.Database, s.Outbox, s.AfterPublish, s.Dial)
+	if err != nil {
+		return nil, err
+	}
+	o.ReloadCredentialsFrom(s.URLFile)
+	return s.complete(o), nil
+}
+
+// Routed is like Outbox, but also returns the router, and includes the columns that it needs.
+func Routed(s Settings) (*table.Outbox, *router.Router, error) {
+	o, err := Outbox(s)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	r, err := router.NewForTable(s.Router, o.DatabaseName(), o.Table)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	limit := s.valueLimit()
+	r.LimitExpansion(limit, func(topic string) error { return &ExpansionError{Topic: topic, Limit: limit} })
+
+	o.ExtraColumns = r.Columns()
+	o.MissingColumn = r.Missing
+	o.Service = r.Service()
+	o.ServiceSet = s.Router.Service != ""
+	o.Routing = s.routing()
+	return o, r, nil
+}
+
+// routing applies the defaults, so that setting a variable to its default is no change.
+func (s Settings) routing() table.Routing {
+	entries := strings.Split(strings.Join(strings.Fields(s.Router.TopicMap), ""), ",")
+	slices.Sort(entries)
+
+	format := identity.Format(s.Router.Format)
+	r := table.Routing{
+		Topic:       cmp.Or(s.Router.Topic, identity.DefaultTopic(format)),
+		TopicMap:    strings.Trim(strings.Join(entries, ","), ","),
+		TopicRegex:  s.Router.TopicRegex,
+		TopicRename: s.Router.TopicRename,
+		AggregateID: s.Outbox.Columns.AggregateID,
+		Format:      s.Router.Format,
+		Partitioner: cmp.Or(s.Partitioner, "murmur2"),
+		Registry:    s.Encoded,
+	}
+
+	if format == identity.Debezium {
+		r.KeyConverter = cmp.Or(s.Router.KeyConverter, "string")
+	} else {
+		r.PartitionKey = s.Outbox.Columns.PartitionKey
+	}
+	return r
+}
+
+// Connected is like Outbox for a caller that has a connection and a parsed name instead of
+// s.Database and s.Outbox.Table.
+func Connected(conn *pgx.Conn, name outbox.Table, s Settings) *table.Outbox {
+	return s.complete(table.Outbox{Database: conn.Config(), Table: name, Columns: s.Outbox.Columns, AfterPublish: s.AfterPublish,
+		Pending: s.Outbox.Pending, Published: s.Outbox.Published})
+}
+
+// Slots returns the manager of the slot and the publication of an outbox from this package.
+func Slots(o *table.Outbox) *slot.Manager {
+	return &slot.Manager{Outbox: o, Names: o.Names.(*slot.Names)}
+}
+
+func (s Settings) complete(o table.Outbox) *table.Outbox {
+	o.Names = slot.NewShardNames(s.Slot, s.Publication, s.Shard)
+	o.MessagePrefix = s.MessagePrefix
+	o.Shard = s.Shard
+	o.ReadShardKey = state.ReadShardKey
+	o.IgnoresPartitionKey = s.Router.Format == "debezium"
+	o.OID = s.OID
+	o.ReadOnly = s.readOnly
+	o.Program = s.Program
+	o.KeepsDeadLetters = s.KeepDeadLetters
+	o.PublishesExisting = s.PublishExisting
+	o.HadRelay = state.HadRelay
+	o.DroppedMark = state.DroppedMark
+	return &o
+}

@@ -1,0 +1,100 @@
+package slot
+
+import (
+	"context"
+	"fmt"
+	"hash/maphash"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/postgres"
+	"walrelay/postgres/table"
+)
+
+// HeldRows is the set of outbox rows whose inserts a slot holds. It takes 8 bytes per row.
+type HeldRows struct {
+	seed   maphash.Seed
+	hashes []uint64 // sorted
+}
+
+// Contains reports whether the set has the row with this id.
+func (h HeldRows) Contains(id string) bool {
+	_, found := slices.BinarySearch(h.hashes, h.hash(id))
+	return found
+}
+
+// hash ignores the padding of char(n), which the WAL has and a cast to text removes.
+func (h HeldRows) hash(id string) uint64 { return maphash.String(h.seed, strings.TrimRight(id, " ")) }
+
+// HeldRows returns the rows that the inactive slot would deliver before an LSN. It decodes all that WAL, so it has no timeout.
+func (m *Manager) HeldRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN) (HeldRows, error) {
+	r := heldRowsReader{outbox: m.Outbox, rows: HeldRows{seed: maphash.MakeSeed()}, idAt: map[uint32]int{}}
+	if err := m.peekRows(ctx, conn, info, until, &r); err != nil {
+		return HeldRows{}, fmt.Errorf("decode the WAL of slot %q: %w", m.Names.Slot(), err)
+	}
+	slices.Sort(r.rows.hashes)
+	return r.rows, nil
+}
+
+// peekRows passes the slot's relations and inserts to r, without advancing the slot.
+func (m *Manager) peekRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN, r *heldRowsReader) error {
+	err := conn.QueryRow(ctx, `
+WITH RECURSIVE tree (oid) AS (SELECT $1::oid UNION ALL SELECT i.inhrelid FROM pg_inherits i JOIN tree ON i.inhparent = tree.oid)
+SELECT array(SELECT oid FROM tree), set_config('statement_timeout', '0', false)`, info.TableOID).Scan(&r.relations, nil)
+	if err != nil {
+		return err
+	}
+
+	err = asLoginRole(ctx, conn, func() error {
+		var data []byte
+		rows, _ := conn.Query(ctx, `/* walrelay:held-rows */
+SELECT data FROM pg_logical_slot_peek_binary_changes($1::text::name, $3::pg_lsn, NULL, 'proto_version', '1', 'publication_names', quote_ident($2))
+WHERE get_byte(data, 0) IN (ascii('R'), ascii('I'))`, m.Names.Slot(), m.Names.Publication(), until)
+		_, err := pgx.ForEachRow(rows, []any{&data}, func() error { return r.add(data) })
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	_, err = conn.Exec(ctx, "RESET statement_timeout")
+	return err
+}
+
+type heldRowsReader struct {
+	outbox    *table.Outbox
+	relations []uint32       // the outbox and its partitions
+	idAt      map[uint32]int // the position of the row id in each of them, or -1
+	rows      HeldRows
+}
+
+// add takes a pgoutput message. The publication can include other tables.
+func (r *heldRowsReader) add(data []byte) error {
+	message, err := pglogrepl.Parse(data)
+	if err != nil {
+		return err
+	}
+
+	switch m := message.(type) {
+	case *pglogrepl.RelationMessage:
+		if slices.Contains(r.relations, m.RelationID) || m.Namespace == r.outbox.Table.Schema && m.RelationName == r.outbox.Table.Name {
+			r.idAt[m.RelationID] = slices.IndexFunc(m.Columns, func(c *pglogrepl.RelationMessageColumn) bool { return c.Name == r.outbox.Columns.ID })
+		}
+	case *pglogrepl.InsertMessage:
+		at, ours := r.idAt[m.RelationID]
+		if at < 0 {
+			return &postgres.FatalError{
+				Reason: fmt.Sprintf("the slot holds rows without the column %q, so they cannot be told from those to skip", r.outbox.Columns.ID),
+				Remedy: "repeat this command with --undecided publish; to give up those rows too, first run " + r.outbox.Command("slot drop"),
+			}
+		}
+		if ours {
+			r.rows.hashes = append(r.rows.hashes, r.rows.hash(string(m.Tuple.Columns[at].Data)))
+		}
+	}
+
+	return nil
+}

@@ -1,0 +1,193 @@
+package state
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/postgres"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/table"
+)
+
+func (s Settings) String() string {
+	return fmt.Sprintf("RELAY_DELIVERY=%s RELAY_AFTER_PUBLISH=%s", s.Delivery, s.AfterPublish)
+}
+
+// ReadSettings returns the settings of the shard's last leader, or zero if none are stored.
+func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn, info table.Info) (s Settings, err error) {
+	return t.queueSettings(ctx, postgres.NewBatch(conn), info)()
+}
+
+// ReadAllSettings returns the settings of each shard's last leader, in the order of shard.All. They are zero if the
+// role cannot read them, or if they are invalid JSON, which a relay ignores too.
+func (t Table) ReadAllSettings(ctx context.Context, conn *pgx.Conn, info table.Info) (all []Settings, err error) {
+	sharding, err := t.ReadSharding(ctx, conn, info)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, id := range shard.All(sharding.Count) {
+		last, err := t.Shard(id).ReadSettings(ctx, conn, info)
+		if err != nil && !postgres.IsUnreadable(err) && !postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) {
+			return nil, err
+		}
+		all = append(all, last)
+	}
+	return all, nil
+}
+
+// fromSettingsSQL returns the clauses that select the entry with the settings as s. name is SQL for the outbox's name.
+// Like ReadState, it matches a renamed table by its OID.
+func (t Table) fromSettingsSQL(name string, info table.Info) string {
+	return fmt.Sprintf(`FROM %[1]s s, pg_control_system() c
+WHERE s.shard = %[2]d AND (s.outbox = %[3]s OR s.table_oid = %[4]d AND s.system_id = c.system_identifier AND %[5]s)
+ORDER BY s.outbox <> %[3]s, s.updated_at DESC LIMIT 1`, t.SQLName(), settingsRow, name, info.TableOID, t.sameShardSQL())
+}
+
+// queueSettings is ReadSettings in a batch.
+func (t Table) queueSettings(ctx context.Context, b *postgres.Batch, info table.Info) func() (Settings, error) {
+	rows := b.Query(ctx, "/* walrelay:settings-read */ SELECT coalesce(s.snapshot, '{}')::json "+t.fromSettingsSQL("$1", info), t.Name())
+	return func() (Settings, error) {
+		var entry struct {
+			Settings
+			LastLeader
+			routingOwner
+		}
+		if err := rows.Scan(&entry); err != nil && !errors.Is(err, pgx.ErrNoRows) {
+			return Settings{}, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
+		}
+
+		if entry.Owner != entry.Process {
+			entry.Routing = table.Routing{}
+		}
+		return entry.Settings, nil
+	}
+}
+
+// Matches reports whether the settings are equal, apart from their Naming, Marking, Selection and Routing.
+func (s Settings) Matches(other Settings) bool {
+	return s.Delivery == other.Delivery && s.AfterPublish == other.AfterPublish
+}
+
+// Keeps reports whether the settings leave published rows pending.
+func (s Settings) Keeps() bool { return s.AfterPublish == string(checkpoint.Keep) }
+
+// WriteSettings stores the settings.
+func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, info table.Info, s Settings) error {
+	return t.writeSettings(ctx, conn, info, s, "", t.outbox.GuardSQL("WHERE"))
+}
+
+// writeSettings appends suffix to the literal with the settings, and where to the query that selects it.
+func (t Table) writeSettings(ctx context.Context, conn *pgx.Conn, info table.Info, s Settings, suffix, where string) error {
+	text, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+
+	// Literals save the round trip that prepares a statement.
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:settings-write */
+INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
+SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()%[6]s
+ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
+		t.SQLName(), postgres.Literal(t.Name()), settingsRow, info.TableOID, postgres.Literal(string(text))+suffix, where))
+	if err != nil {
+		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+	}
+
+	return nil
+}
+
+// AmendSettings replaces the Naming, the Selection and the Routing of the stored settings. Unlike WriteSettings, it
+// preserves the LastLeader. If they are still stored under the old name of a renamed table, it amends a copy.
+func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, info table.Info, s Settings) error {
+	text, err := json.Marshal(struct {
+		Naming
+		Selection
+		Routing table.Routing `json:"routing"`
+	}{s.Naming, s.Selection, s.Routing})
+	if err != nil {
+		return err
+	}
+
+	name := postgres.Literal(t.Name())
+	amended := fmt.Sprintf(`(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' || %s::jsonb
+  || jsonb_build_object('routing_of', s.snapshot::jsonb -> 'poller'))::text`, postgres.Literal(string(text)))
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
+INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot)
+SELECT %[2]s, s.shard, s.table_oid, s.system_id, %[3]s FROM (SELECT s.* %[4]s) s%[5]s
+ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = %[3]s, updated_at = now()`,
+		t.SQLName(), name, amended, t.fromSettingsSQL(name, info), t.outbox.GuardSQL("WHERE")))
+	if err != nil {
+		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+	}
+
+	return nil
+}
+
+// StoreRouting replaces the stored Routing if the process is the last leader, so conn need not hold the advisory lock.
+func (t Table) StoreRouting(ctx context.Context, conn *pgx.Conn, r table.Routing, process Process) (stored bool, err error) {
+	text, err := json.Marshal(r)
+	if err != nil {
+		return false, err
+	}
+
+	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:routing-write */
+UPDATE %s SET snapshot = jsonb_set(snapshot::jsonb, '{routing}', %s)::text WHERE outbox = %s AND shard = %d AND snapshot::jsonb ->> 'poller' = %s%s`,
+		t.SQLName(), postgres.Literal(string(text)), postgres.Literal(t.Name()), settingsRow, postgres.Literal(string(process)), t.outbox.GuardSQL("AND")))
+	if err != nil {
+		return false, fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+	}
+
+	return tag.RowsAffected() > 0, nil
+}
+
+// ReadLastLeader returns the zero value if no leader has stored its name.
+func (t Table) ReadLastLeader(ctx context.Context, conn *pgx.Conn) (p LastLeader, err error) {
+	var text string
+	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:poller-read */ SELECT coalesce(max(snapshot), '') FROM %s WHERE outbox = $1 AND shard = %d",
+		t.SQLName(), settingsRow), t.Name()).Scan(&text)
+	if err != nil {
+		return p, fmt.Errorf("read the last poller from %s: %w", t.SQLName(), err)
+	}
+	if text != "" {
+		if err := json.Unmarshal([]byte(text), &p); err != nil {
+			return p, fmt.Errorf("read the last poller from %s: %w", t.SQLName(), err)
+		}
+	}
+	return p, nil
+}
+
+// ReplaceLastLeader stores next, unless it equals last, which ReadLastLeader has returned. It writes the process only if that
+// differs, because a new leader may have stored its own since.
+func (t Table) ReplaceLastLeader(ctx context.Context, conn *pgx.Conn, tableOID uint32, last, next LastLeader) error {
+	if next == last {
+		return nil
+	}
+	if next.Process == last.Process {
+		next.Process = ""
+	}
+
+	text, err := json.Marshal(struct {
+		LastLeader
+		routingOwner
+	}{next, routingOwner{next.Process}})
+	if err != nil {
+		return err
+	}
+
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:poller-write */
+INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot) SELECT %s, %d, %d, system_identifier, %s FROM pg_control_system()%s
+ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = (coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb)::text, updated_at = now()`,
+		t.SQLName(), postgres.Literal(t.Name()), settingsRow, tableOID, postgres.Literal(string(text)), t.outbox.GuardSQL("WHERE")))
+	if err != nil {
+		return fmt.Errorf("write the poller to %s: %w", t.SQLName(), err)
+	}
+
+	return nil
+}

@@ -1,0 +1,177 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/postgres"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/table"
+)
+
+// ShardCountError reports that RELAY_SHARDS differs from the stored count.
+type ShardCountError struct{ error }
+
+// Check returns an error if a relay for this shard may not publish the table.
+func (s Sharding) Check(o *table.Outbox) error {
+	if count := max(1, o.Shard.Count); count != s.Count {
+		return ShardCountError{
+			fmt.Errorf("RELAY_SHARDS is %[1]d, but the table's shard count is %[2]d: set RELAY_SHARDS=%[2]d, or run %[3]s %[1]d", count, s.Count, o.Command("reshard")),
+		}
+	}
+	return nil
+}
+
+// Name returns the value of walrelay_state.outbox. Each shard has rows of its own.
+func (t Table) Name() string { return t.outbox.Table.Name + t.outbox.Shard.Suffix("/") }
+
+// sameShardSQL returns the condition that row s belongs to this shard, of whichever table.
+func (t Table) sameShardSQL() string {
+	return "coalesce(substring(s.outbox from '/[0-9]+of[0-9]+$'), '') = " + postgres.Literal(t.outbox.Shard.Suffix("/"))
+}
+
+// Shard returns the state of another shard of the same table.
+func (t Table) Shard(id shard.ID) Table {
+	o := *t.outbox
+	o.Shard = id
+	return For(&o)
+}
+
+func (t Table) names(count int) (names []string) {
+	for _, id := range shard.All(count) {
+		names = append(names, t.Shard(id).Name())
+	}
+	return names
+}
+
+// ReadSharding returns the sharding record. If none is stored or readable, the table has one shard.
+func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, info table.Info) (sharding Sharding, err error) {
+	return t.QueueSharding(ctx, postgres.NewBatch(conn), info)()
+}
+
+// QueueSharding is ReadSharding in a batch.
+func (t Table) QueueSharding(ctx context.Context, b *postgres.Batch, info table.Info) func() (Sharding, error) {
+	// Like ReadState, match a renamed table by its OID.
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:shards */ SELECT s.snapshot::json FROM %s s, pg_control_system() c
+		WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier) ORDER BY s.outbox <> $1 LIMIT 1`,
+		t.SQLName(), shardingRow), t.outbox.Table.Name, info.TableOID)
+	return func() (sharding Sharding, err error) {
+		err = rows.Scan(&sharding)
+		switch {
+		case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
+			return Sharding{Count: 1}, nil
+		case err != nil:
+			return sharding, fmt.Errorf("read the shard count from %s: %w", t.SQLName(), err)
+		}
+		return sharding, nil
+	}
+}
+
+// ReadShardKey returns the expression by which the table was split, or "" if it has one shard.
+func ReadShardKey(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (string, error) {
+	sharding, err := For(o).ReadSharding(ctx, conn, info)
+	return sharding.Key, err
+}
+
+// WriteSharding stores the sharding record, and adds row 0 of the whole table if that is missing.
+func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, info table.Info, sharding Sharding) error {
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:shards-write */
+		INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot)
+		SELECT $1, r.shard, $2, system_identifier, r.sharding FROM pg_control_system(), (VALUES (%d, $3::json::text), (0, NULL)) r (shard, sharding)
+		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot)`,
+		t.SQLName(), shardingRow), t.outbox.Table.Name, info.TableOID, sharding)
+	if err != nil {
+		return fmt.Errorf("write the shard count to %s: %w", t.SQLName(), err)
+	}
+
+	return nil
+}
+
+// InitSharding splits a table that has no stored sharding record and has never had a leader, and otherwise does
+// nothing. The caller holds the advisory lock of a shard.
+func (t Table) InitSharding(ctx context.Context, conn *pgx.Conn, info table.Info, sharding Sharding) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	return pgx.BeginFunc(ctx, conn, func(pgx.Tx) error {
+		tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:shards-init */
+			INSERT INTO %[1]s (outbox, shard, table_oid, system_id) SELECT $1, %[2]d, $2, system_identifier FROM pg_control_system()
+			WHERE NOT EXISTS (SELECT FROM %[1]s WHERE (outbox = $1 OR table_oid = $2 AND system_id = system_identifier) AND phase <> '')
+			ON CONFLICT DO NOTHING`, t.SQLName(), shardingRow), t.outbox.Table.Name, info.TableOID)
+		if err != nil {
+			return err
+		}
+		if tag.RowsAffected() == 0 {
+			return nil
+		}
+		return t.SwitchSharding(ctx, conn, info, 1, sharding, Unknown)
+	})
+}
+
+// SwitchSharding replaces the state of the previous shards with that of new ones in the given phase.
+// They inherit the pauses and the list of previous servers. It must run in a transaction.
+func (t Table) SwitchSharding(ctx context.Context, conn *pgx.Conn, info table.Info, previous int, sharding Sharding, phase Phase) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	if err := t.WriteSharding(ctx, conn, info, sharding); err != nil {
+		return err
+	}
+	if err := t.switchStates(ctx, conn, info, t.names(previous), t.names(sharding.Count), phase); err != nil {
+		return fmt.Errorf("write the state of the shards to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}
+
+// switchStates resets the rows of the former and the new shards, and copies the pause and the earlier clusters to the new ones.
+func (t Table) switchStates(ctx context.Context, conn *pgx.Conn, info table.Info, from, to []string, phase Phase) error {
+	// The rows stay, because the relay's role may lack DELETE. Their phase is not Unknown, which would stand for a first start.
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`UPDATE %s SET phase = CASE shard WHEN 0 THEN 'polling' ELSE '' END, snapshot = NULL, until_lsn = NULL
+		WHERE outbox = ANY ($1::text[] || $2::text[]) AND shard >= %d AND shard <> %d`, t.SQLName(), progressRow, shardingRow), from, to)
+	if err != nil {
+		return err
+	}
+
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, paused_at, paused_topics)
+		SELECT name, 0, $3, system_identifier, $4, p.paused_at, coalesce(p.paused_topics - '%[2]s', '{}')
+		FROM unnest($2::text[]) name, pg_control_system() LEFT JOIN %[1]s p ON p.outbox = $1 AND p.shard = 0
+		ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, phase = excluded.phase,
+			paused_at = excluded.paused_at, paused_topics = excluded.paused_topics, updated_at = now()`, t.SQLName(), fenceKey),
+		from[0], to, info.TableOID, string(phase))
+	if err != nil {
+		return err
+	}
+
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id)
+		SELECT name, p.shard, p.table_oid, p.system_id FROM unnest($2::text[]) name, %[1]s p WHERE p.outbox = $1 AND p.shard < %[2]d
+		ON CONFLICT DO NOTHING`, t.SQLName(), progressRow), from[0], to)
+	return err
+}
+
+// CheckKey returns an error if the table was split by another key than the settings select. Shards
+// that disagree about the key would overlap.
+func (t Table) CheckKey(sharding Sharding, info table.Info) error {
+	if sharding.Count == 1 {
+		return nil
+	}
+	if t.outbox.WithShardKey(info, sharding.Key).ShardedByAggregateID != info.ShardedByAggregateID {
+		return fmt.Errorf("table %s was sharded by another key meanwhile: inspecting it again", t.outbox.Table)
+	}
+
+	key, err := t.outbox.ShardKeySQL(info)
+	if err != nil {
+		return err
+	}
+	if key == sharding.Key {
+		return nil
+	}
+
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("table %s is sharded by %s, but the record key is now %s", t.outbox.Table, sharding.Key, key),
+		Remedy: "restore OUTBOX_COLUMN_PARTITION_KEY, OUTBOX_COLUMN_AGGREGATE_ID and their columns; run " + t.outbox.Command("reshard 1") +
+			" before you change the key",
+	}
+}

@@ -1,0 +1,90 @@
+package table
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/postgres"
+)
+
+// OrderColumn is the column that "walrelay migrate mark" adds if row ids do not follow the inserts. It
+// increases in new rows, and is 0 in all older ones, so it orders rows but does not identify them. NULL sorts last.
+const OrderColumn = "walrelay_order"
+
+// HasOrderColumn reports whether rows are sorted by the OrderColumn first.
+func (m Model) HasOrderColumn() bool { return m.numbered }
+
+// OrderedByID reports whether rows are sorted by an integer row id alone.
+func (m Model) OrderedByID() bool { return m.integerID && !m.numbered }
+
+// orderBy puts the OrderColumn before the sort keys, which then order only the rows that predate it.
+func (m Model) orderBy(keys ...string) []string {
+	if m.numbered {
+		return append([]string{"l." + OrderColumn}, keys...)
+	}
+	return keys
+}
+
+// idSource describes the sequence that fills the row id. It is zero if there is none.
+type idSource struct{ increment, cache int64 }
+
+// whyUnordered completes the sentence "The row id …", or returns "" if ids follow the inserts.
+func (s idSource) whyUnordered() string {
+	switch {
+	case s == idSource{}:
+		return "does not come from a sequence"
+	case s.cache > 1:
+		return fmt.Sprintf("comes from a sequence with CACHE %d, of which each session uses its own range", s.cache)
+	case s.increment < 0:
+		return "comes from a descending sequence"
+	case s.increment > 1:
+		return fmt.Sprintf("comes from a sequence with INCREMENT %d, with which ORMs assign ids from their own ranges", s.increment)
+	}
+	return ""
+}
+
+// WhyUnordered explains why polling order may differ from insertion order, or returns "" if it does
+// not. The catalog cannot show whether writers override a column's default with ids of their own.
+func (o *Outbox) WhyUnordered(ctx context.Context, conn *pgx.Conn, info Info) (string, error) {
+	if info.Model.HasOrderColumn() {
+		return "", nil
+	}
+
+	var s idSource
+	err := postgres.Query(ctx, conn, `/* walrelay:id-sequence */
+SELECT coalesce(max(s.seqincrement), 0), coalesce(max(s.seqcache), 0) FROM pg_attribute a JOIN pg_sequence s ON s.seqrelid = ANY (ARRAY(
+  SELECT d.objid FROM pg_depend d
+  WHERE d.classid = 'pg_class'::regclass AND d.refclassid = d.classid AND d.refobjid = a.attrelid AND d.refobjsubid = a.attnum AND d.deptype = 'i'
+  UNION ALL
+  SELECT d.refobjid FROM pg_attrdef e JOIN pg_depend d ON d.classid = 'pg_attrdef'::regclass AND d.objid = e.oid AND d.refclassid = 'pg_class'::regclass
+  WHERE e.adrelid = a.attrelid AND e.adnum = a.attnum AND pg_get_expr(e.adbin, e.adrelid) LIKE 'nextval(%'))
+WHERE a.attrelid = $1 AND a.attname = $2 AND $3`, info.TableOID, o.Columns.ID, info.Model.HasIntegerID()).Scan(&s.increment, &s.cache)
+	if err != nil {
+		return "", fmt.Errorf("look up the sequence of the row id: %w", err)
+	}
+
+	if why := s.whyUnordered(); why != "" {
+		return fmt.Sprintf("row id %q %s", o.Columns.ID, why), nil
+	}
+
+	return "", nil
+}
+
+// HasNullOrder reports whether a writer is known to leave the OrderColumn NULL. It reads only the first rows
+// of a large table, and relies on the planner's statistics for the others.
+func (o *Outbox) HasNullOrder(ctx context.Context, conn *pgx.Conn, info Info) (found bool, err error) {
+	if !info.Model.HasOrderColumn() {
+		return false, nil
+	}
+
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:null-order */
+SELECT EXISTS (SELECT FROM pg_stats WHERE schemaname = $1 AND tablename = $2 AND attname = '%[1]s' AND null_frac > 0)
+    OR EXISTS (SELECT FROM (SELECT %[1]s FROM %[2]s LIMIT %[3]d) t WHERE %[1]s IS NULL)`, OrderColumn, o.Table.SQL(), RangeRows),
+		o.Table.Schema, o.Table.Name).Scan(&found)
+	if err != nil && !postgres.IsPermissionDenied(err) {
+		return false, fmt.Errorf("look for rows without %s: %w", OrderColumn, err)
+	}
+	return found, nil
+}

@@ -1,0 +1,42 @@
+package table
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/postgres"
+)
+
+// CheckInitialSnapshot verifies that the role can take an initial snapshot, which marks its rows if the table has published_at.
+func (o *Outbox) CheckInitialSnapshot(ctx context.Context, conn *pgx.Conn, info Info) error {
+	if !info.HasPublishedAt {
+		return o.CheckSnapshot(ctx, conn, info)
+	}
+
+	marking := *o
+	marking.AfterPublish = checkpoint.Mark
+	_, err := marking.Inspect(ctx, conn)
+	return err
+}
+
+// CheckSnapshot verifies that the role can read every row. Streaming alone does not require that.
+func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, info Info) error {
+	var readable, filtered bool
+	err := postgres.Prepared(ctx, conn, "/* walrelay:snapshot-check */ SELECT has_table_privilege($1::oid, 'SELECT'), row_security_active($1::oid)",
+		info.TableOID).Scan(&readable, &filtered)
+	switch {
+	case err != nil:
+		return fmt.Errorf("check the privileges on %s: %w", o.Table, err)
+	case !readable:
+		return o.PrivilegeError("SELECT", nil)
+	case filtered:
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("row-level security on %s could hide rows from the initial snapshot (RELAY_EXISTING_ROWS=publish)", o.Table),
+			Remedy: postgres.ShowSQL("ALTER ROLE %s BYPASSRLS", postgres.Ident(o.Database.User)),
+		}
+	}
+	return nil
+}

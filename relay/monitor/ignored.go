@@ -1,0 +1,116 @@
+package monitor
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
+)
+
+// RowsIgnored begins the ToDo for new rows that are not pending.
+const RowsIgnored = "New rows are ignored, because they are not pending"
+
+const searchInterval = 30 * time.Second
+
+// ignoredSearch finds ignored rows if no stream counts them, by comparing the newest rows of two checks. The relay's own
+// marks look the same, so it counts only while the relay marks nothing.
+type ignoredSearch struct {
+	checked time.Time
+	session time.Time // of that check
+
+	newest   table.Newest // the reference for the next check
+	progress Progress     // before that query; zero if the next check cannot be compared with it
+
+	warnedZeroTime bool
+}
+
+// due reports whether to check now. A stream that counts needs only one check, for the zero times that precede it.
+func (c *ignoredSearch) due(now time.Time, p Progress, streamCounts bool) bool {
+	switch {
+	case !p.Leader || p.Paused:
+		return false
+	case streamCounts:
+		return c.checked.IsZero()
+	}
+	return !p.Since.Equal(c.session) || now.Sub(c.checked) >= searchInterval
+}
+
+// markedNothing reports whether one session has been the leader from before until after, and has marked no row. A mark
+// commits before it is counted, so no row may be on its way to one.
+func markedNothing(before, after Progress) bool {
+	sameSession := before.Leader && after.Leader && !after.Paused && before.Since.Equal(after.Since)
+	return sameSession && before.Received == after.Received && before.Settled == after.Settled && after.Counts == delivery.Counts{}
+}
+
+// compare returns the number of rows that were ignored since the last check. before and after enclose the query for newest.
+func (c *ignoredSearch) compare(newest table.Newest, before, after Progress) (rows int) {
+	if markedNothing(c.progress, after) {
+		// An update can move a published row to the last pages, where it looks new. The statistics
+		// can be late, so the reference stays until they show an insert.
+		inserts := int(newest.Inserts - c.newest.Inserts)
+		if inserts == 0 {
+			c.newest.ZeroTime = newest.ZeroTime
+			return 0
+		}
+		rows = max(0, min(newest.AddedSince(c.newest), inserts)) // the statistics may have been reset
+	}
+
+	c.newest = newest
+	c.progress = before
+	return rows
+}
+
+// searchIgnored runs the check if it is due. It fails only if the connection is unusable.
+func (smp *sampler) searchIgnored(ctx context.Context, s *sample, snap Snapshot) error {
+	c := &smp.ignored
+	info := cmp.Or(snap.Table, &smp.server) // only the session notices a new row filter at once
+	streamCounts := snap.streaming() && !info.MarkMovesRows
+	if !c.due(s.At, snap.Progress, streamCounts) {
+		return nil
+	}
+
+	c.checked = s.At
+	c.session = snap.Progress.Since
+	newest, err := smp.outbox.ReadNewest(ctx, smp.conn, *info)
+	if postgres.IsRefused(smp.conn, err) {
+		return nil // the search for the backlog reports an unreadable table
+	}
+	if err != nil {
+		return err
+	}
+
+	if rows := c.compare(newest, snap.Progress, smp.snapshot().Progress); rows > 0 {
+		smp.onIgnored(rows, &info.Model)
+	}
+	if s.LeavingKeep { // Progress omits the marks of the rows that keep has published
+		c.progress = Progress{}
+	}
+
+	return nil
+}
+
+// warnOfZeroTime logs once that the newest rows include one with a zero time. That needs no comparison, so it also
+// finds such rows among published ones.
+func (smp *sampler) warnOfZeroTime(log *slog.Logger) {
+	if c := &smp.ignored; c.newest.ZeroTime && !c.warnedZeroTime {
+		c.warnedZeroTime = true
+		smp.outbox.WarnOfZeroTime(log, smp.server)
+	}
+}
+
+// ignoredToDo reports the rows that were ignored after the last event, unless that is recent, because some services insert
+// such rows on purpose among their events.
+func (m *Monitor) ignoredToDo(snap Snapshot, s *sample) []ToDo {
+	rows := int64(snap.Progress.Ignored) - m.ignoredAtAck.Load()
+	if rows <= 0 || snap.Standby || time.Since(m.stall.lastAcked()) < stalledAfter {
+		return nil
+	}
+
+	text := fmt.Sprintf("%s: %d so far, and nothing has been published since. A row is pending if %s", RowsIgnored, rows, s.PendingIf)
+	return []ToDo{{text, table.IgnoredRemedy}}
+}

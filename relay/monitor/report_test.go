@@ -1,0 +1,63 @@
+package monitor
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/postgres/slot"
+	"walrelay/sink"
+)
+
+// doctor recognizes a stopped relay by its last error, so that must not wait for the monitor's next observation.
+func TestLastError(t *testing.T) {
+	now := time.Now()
+	earlier := &Failure{Text: "connection lost", At: now.Add(-time.Hour)}
+	latest := &Failure{Text: "disk full", At: now}
+	swept := &Failure{Reason: ReasonSwept, Text: "rows were missed", At: now}
+
+	for name, c := range map[string]struct {
+		observed, current *Failure
+		rejection         sink.Refusal
+		want              string
+	}{
+		"no error":           {},
+		"first error":        {current: latest, want: "disk full"},
+		"another error":      {observed: earlier, current: latest, want: "disk full"},
+		"recovered":          {observed: earlier, want: "connection lost"},
+		"restart on purpose": {observed: earlier, current: swept, want: "connection lost"},
+		"earlier rejection":  {current: latest, rejection: sink.Refusal{Text: "too large", At: earlier.At}, want: "disk full"},
+		"later rejection":    {current: earlier, rejection: sink.Refusal{Text: "too large", At: now}, want: "too large"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := &constantRelay{Snapshot{Progress: Progress{SessionError: c.observed}}}
+			m := New(Target{Slot: &slot.Manager{Names: slot.NewNames("walrelay", "walrelay")}}, r, slog.New(slog.DiscardHandler))
+			m.observeProgress()
+
+			r.snap.Progress.SessionError = c.current
+			r.snap.LastRejection = c.rejection
+
+			got := ""
+			if last := m.Status().Last; last != nil {
+				got = last.Text
+			}
+			if got != c.want {
+				t.Errorf("the last error is %q, want %q", got, c.want)
+			}
+		})
+	}
+}
+
+// The recovery from a dropped column polls for a while, and needs the slot afterwards.
+func TestUnreadSlotIsNotDroppedUnconditionally(t *testing.T) {
+	got := unreadSlotToDo("walrelay", false)
+	if !strings.HasSuffix(got.Text, "drop it unless the relay polls only temporarily") || got.Command != "walrelay slot drop" {
+		t.Errorf("the advice is %q", got)
+	}
+
+	got = unreadSlotToDo("walrelay", true)
+	if strings.Contains(got.Text+got.Command, "drop") {
+		t.Errorf("the advice for the only copy of events is %q", got)
+	}
+}

@@ -1,0 +1,154 @@
+package reshard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
+)
+
+const settleBatch = 2000 // rows per statement
+
+// settlePublished settles the rows that an old shard has published but left pending, because the
+// new shards read neither its checkpoint record nor its progress. In exactly-once it also fences the
+// shard's producer.
+func (c *change) settlePublished(ctx context.Context, s oldShard) error {
+	old := s.slots.Outbox
+	record, err := c.options.Guarantee.Resume(ctx, c.conn, old, c.info)
+	if err != nil {
+		return err
+	}
+	if old.AfterPublish == checkpoint.Keep {
+		return nil
+	}
+
+	var published []checkpoint.Pending
+	if record != nil {
+		published = slices.Concat(record.Unsettled, record.Ahead)
+	} else {
+		published, err = c.deferredRows(ctx, s)
+		if err != nil {
+			return err
+		}
+	}
+
+	if len(published) == 0 {
+		return nil
+	}
+
+	c.options.Log.Info("marking or deleting rows that an old shard has published", "outbox", state.For(old).Name(), "rows", len(published))
+	settler := checkpoint.NewSettler(c.conn, old.SettleTarget(c.info), nil)
+	for rows := range slices.Chunk(published, settleBatch) {
+		err := await(ctx, "published rows to be marked or deleted (see pg_stat_activity for locks)", func(ctx context.Context) (bool, error) {
+			outcomes, err := settler.Settle(ctx, rows, nil)
+			return !slices.Contains(outcomes, checkpoint.Locked) && !slices.Contains(outcomes, checkpoint.Invisible), err
+		})
+		if err != nil {
+			return err
+		}
+	}
+
+	return settler.Close(ctx)
+}
+
+// deferredRows returns the rows between the settled and the published position of an at-least-once
+// stream. Only the slot can tell which rows those are. If it is unreadable, the result is incomplete.
+func (c *change) deferredRows(ctx context.Context, s oldShard) ([]checkpoint.Pending, error) {
+	if s.state.Phase != state.Streaming || !s.slot.Usable(c.info) {
+		return nil, nil
+	}
+
+	progress, err := state.For(s.slots.Outbox).ReadProgress(ctx, c.conn, c.info, s.slots.Names.Stream())
+	if err != nil {
+		return nil, err
+	}
+	if !progress.Settled.Before(progress.Published) || progress.Published.LSN < s.slot.ConfirmedFlush {
+		return nil, nil
+	}
+
+	var rows []checkpoint.Pending
+	err = await(ctx, "the walsender of an old shard to exit", func(ctx context.Context) (_ bool, err error) {
+		rows, err = c.peek(ctx, s, progress.Settled, progress.Published)
+		if postgres.HasCode(err, pgerrcode.ObjectInUse) { // the slot is still active
+			return false, nil
+		}
+		return true, err
+	})
+	if err == nil || ctx.Err() != nil || c.conn.IsClosed() {
+		return rows, err
+	}
+
+	c.options.Log.Warn("cannot read an old slot: published rows that are still pending will be published again", "slot", s.slots.Names.Slot(), "error", err)
+	return rows, nil
+}
+
+// peek returns the outbox rows of a shard's stream from one position up to another, without
+// advancing the slot. After an error it returns the rows that it has read so far.
+func (c *change) peek(ctx context.Context, s oldShard, from, to outbox.Position) (found []checkpoint.Pending, err error) {
+	old := s.slots.Outbox
+	names := s.slots.Names
+	generation, err := old.ReadIDGeneration(ctx, c.conn, c.info, names.Slot())
+	if err != nil {
+		return nil, err
+	}
+
+	d := decoder.New(old.Table, old.Columns, 0)
+	d.Read(c.info.Model.DecoderOptions)
+	d.AcceptOutdated(c.info.Columns)
+
+	tx, err := c.conn.Begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer tx.Rollback(ctx)
+
+	if _, err := tx.Exec(ctx, "SET LOCAL statement_timeout = 0"); err != nil { // the command's timeout applies
+		return nil, err
+	}
+
+	// A position holds the start of a commit record, so decoding must continue past it.
+	messages, _ := tx.Query(ctx, `/* walrelay:peek */
+SELECT data FROM pg_logical_slot_peek_binary_changes($1, $2::pg_lsn + 1, NULL, 'proto_version', '1', 'publication_names', $3)`,
+		names.Slot(), to.LSN, pgx.Identifier{names.Publication()}.Sanitize())
+	var message []byte
+	var at outbox.Position
+	_, err = pgx.ForEachRow(messages, []any{&message}, func() error {
+		kind, err := d.Decode(message)
+		if _, oneRow := errors.AsType[*decoder.RowError](err); err != nil && !oneRow {
+			return err
+		}
+
+		switch kind {
+		case decoder.KindBegin:
+			at = outbox.Position{LSN: d.Begin().FinalLSN}
+		case decoder.KindInsert:
+			if ev := d.Event(); ev != nil && !at.Before(from) && at.Before(to) {
+				row := checkpoint.RowOf(ev)
+				xid := d.Begin().XID
+				if c.info.Model.ReusableIDs() {
+					row = row.WithOrigin(generation.At(at.LSN), xid)
+				}
+				if row.IsComplete() {
+					found = append(found, checkpoint.Pending{Row: row, XID: xid})
+				}
+			}
+
+			at.Ordinal++
+		}
+		return nil
+	})
+	if err != nil {
+		return found, fmt.Errorf("read slot %q: %w", names.Slot(), err)
+	}
+
+	return found, nil
+}

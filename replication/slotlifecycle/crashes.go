@@ -1,0 +1,122 @@
+package slotlifecycle
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/delivery"
+	"walrelay/postgres"
+	"walrelay/postgres/pgbugs"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/table"
+)
+
+// If a walsender is killed, as for lack of memory in a container, PostgreSQL restarts all sessions, and the next stream
+// decodes the same WAL. No error tells such a crash from a restart or a broken network, but recovery resets the statistics.
+
+const (
+	crashLimit   = 3
+	minCrashWait = 5 * time.Minute
+	maxCrashWait = time.Hour
+)
+
+// crashes counts the server's crashes that have ended a stream since one has last got further than any before.
+type crashes struct {
+	version  int           // of the server
+	furthest pglogrepl.LSN // that a stream has reached
+
+	broken     bool   // the last stream has failed, and no session has checked for a crash since
+	statsReset string // as of the last session's start; empty if it was not read
+	timeline   int32
+
+	count   int
+	wait    time.Duration
+	retryAt time.Time
+}
+
+// observeSlot forgets the crashes if the next stream would decode other WAL, or would do so with another release.
+func (c *crashes) observeSlot(status slot.Status, info table.Info) {
+	sameWAL := status.Usable(info) && status.ConfirmedFlush <= c.furthest && c.furthest <= status.Current
+	if !sameWAL || info.Version != c.version {
+		*c = crashes{version: info.Version, furthest: status.ConfirmedFlush}
+	}
+}
+
+// observeServer counts a crash since the last stream. A promoted standby has other statistics too, but a new timeline.
+func (c *crashes) observeServer(statsReset string, timeline int32) {
+	crashed := c.broken && c.statsReset != "" && statsReset != "" && statsReset != c.statsReset && timeline == c.timeline
+	c.broken = false
+	c.statsReset = statsReset
+	c.timeline = timeline
+	if !crashed {
+		return
+	}
+
+	c.count++
+	if c.count >= crashLimit {
+		c.wait = min(max(2*c.wait, minCrashWait), maxCrashWait)
+		c.retryAt = time.Now().Add(c.wait)
+	}
+}
+
+// StreamEnded records how far a stream has read, and the error that has ended it, if any.
+func (k *Keeper) StreamEnded(reached pglogrepl.LSN, err error) {
+	c := &k.crashes
+	if reached > c.furthest {
+		c.furthest = reached
+		c.count = 0
+		c.wait = 0
+	}
+	c.broken = err != nil && !errors.As(err, new(*delivery.RestartError)) && !errors.As(err, new(*delivery.PublishError))
+}
+
+// detectCrash runs at the start of a session.
+func (s *Start) detectCrash(ctx context.Context, timeline int32) {
+	statsReset := ""
+	rows, err := postgres.QuerySimple(ctx, s.sql.PgConn(), "/* walrelay:stats-reset */ SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver")
+	if err == nil && len(rows) == 1 {
+		statsReset = rows[0][0]
+	} else if s.keeper.crashes.broken {
+		s.log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
+	}
+	s.keeper.crashes.observeServer(statsReset, timeline)
+}
+
+// CheckCrashes returns a *postgres.ModeError if the stream must still wait after repeated crashes. It is for a relay that polls.
+func (k *Keeper) CheckCrashes(ctx context.Context) error {
+	if k.crashError() == nil {
+		return nil
+	}
+	return k.withSlot(ctx, func(_ *pgx.Conn, info table.Info, status slot.Status) error {
+		k.crashes.observeSlot(status, info)
+		return k.crashError()
+	})
+}
+
+func (k *Keeper) crashError() error {
+	c := &k.crashes
+	if !time.Now().Before(c.retryAt) {
+		return nil
+	}
+
+	remedy := "see PostgreSQL's log for the process that was terminated; if a walsender ran out of memory, give the server more or lower logical_decoding_work_mem"
+	for _, bug := range []pgbugs.Bug{pgbugs.InvalidationGrowth, pgbugs.UseAfterFree} {
+		if bug.Affects(c.version) {
+			remedy = pgbugs.UpgradeAdvice(c.version) + ", and keep the slot; " + pgbugs.Name(c.version) + " has a bug: " + bug.What + "; also " + remedy
+			break
+		}
+	}
+
+	return &postgres.ModeError{
+		Cause: postgres.CauseNoProgress,
+		Reason: fmt.Sprintf("PostgreSQL has crashed %d times with the stream at %v, so decoding that WAL may be the cause: "+
+			"the stream waits until %s, and events whose rows were deleted wait in the slot", c.count, c.furthest, c.retryAt.UTC().Format(time.RFC3339)),
+		Remedy:    remedy + "; to try again at once, restart the relay",
+		Transient: true,
+	}
+}

@@ -1,0 +1,177 @@
+package slotlifecycle
+
+import (
+	"context"
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+	"walrelay/test/pgfake"
+)
+
+func (r *rig) recordSlot(t *testing.T, deletedAt int64) {
+	t.Helper()
+	r.server.CreateSlot(slotName)
+	created, _ := r.server.Slot(slotName)
+	_, err := r.stateTable.WriteSlot(t.Context(), r.sql, r.info, state.SlotRecord{Slot: slotName, Confirmed: created.ConfirmedFlushLSN, DeletedAt: deletedAt})
+	must(t, err)
+}
+
+// A new leader can reach the disk guard before any session has read the slot's record, for example while it is paused.
+func TestDiskGuardRecallsTheDeletesThatAnotherRelayHasSeen(t *testing.T) {
+	for name, guard := range map[string]func(*Keeper, context.Context) error{
+		"fallback":         (*Keeper).Abandon,
+		"handover":         (*Keeper).Prepare,
+		"without the lock": (*Keeper).guardIfNoLeader,
+		"periodic":         func(k *Keeper, ctx context.Context) error { _, err := k.guard(ctx); return err },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newRig(t, "")
+				r.recordSlot(t, time.Now().Unix())
+				before, _ := r.server.Slot(slotName)
+				r.server.Noise(2 << 20)
+				r.server.Flush()
+				must(t, guard(r.Keeper, t.Context()))
+				if after, exists := r.server.Slot(slotName); !exists || after.ConfirmedFlushLSN != before.ConfirmedFlushLSN {
+					t.Errorf("the slot was dropped or replaced: %+v", after)
+				}
+			})
+		})
+	}
+}
+
+func TestDeletesThatAPollHasSeenAreStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.recordSlot(t, 0)
+		r.ObserveDeletes(true)
+		_, err := r.guard(t.Context())
+		must(t, err)
+		if record, _, err := r.stateTable.ReadSlot(t.Context(), r.sql); err != nil || record.DeletedAt != time.Now().Unix() {
+			t.Errorf("the record is %+v (%v), want the time of the delete", record, err)
+		}
+	})
+}
+
+func TestUndecodableWALIsSkippedOnlyIfTheTableHasItsEvents(t *testing.T) {
+	for _, deletedAt := range []int64{0, 1} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "")
+			ctx := t.Context()
+			r.recordSlot(t, deletedAt)
+			r.server.Noise(1 << 10)
+			r.server.Flush()
+			w, err := r.slots.Status(ctx, r.sql)
+			must(t, err)
+			started, _, err := postgres.StartTimeAndLSN(ctx, r.sql)
+			must(t, err)
+			r.Skip(&Undecodable{Gap: state.Gap{Cause: state.CauseEncoding, To: w.Current}, ServerStarted: started, Err: io.EOF})
+			x := &Start{keeper: r.Keeper, outbox: r.outbox, shared: r.shared, log: r.log, sql: r.sql, info: r.info}
+			must(t, x.skipUndecodable(ctx, w))
+			if after, _ := r.server.Slot(slotName); after.ConfirmedFlushLSN > w.ConfirmedFlush != (deletedAt == 0) {
+				t.Errorf("with DeletedAt=%d, the slot went from %v to %v", deletedAt, w.ConfirmedFlush, after.ConfirmedFlushLSN)
+			}
+		})
+	}
+}
+
+func TestDeletesDoNotExpireWhileTheSlotIsOverItsLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.deletedAt.Store(time.Now().Add(-deletesMemory - time.Hour).Unix())
+		r.lastStatus.Store(&slot.Status{Slot: true, Restart: 1, Current: 4 << 20})
+		if r.ObserveDeletes(false); !r.WALOnly() {
+			t.Error("the deletes expired although the backlog may contain more")
+		}
+
+		r.lastStatus.Store(&slot.Status{Slot: true, Restart: 1, Current: 2})
+		if r.ObserveDeletes(false); r.WALOnly() {
+			t.Error("the deletes did not expire after the relay had caught up")
+		}
+	})
+}
+
+func TestRecentDeletesDoNotExpire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.deletedAt.Store(time.Now().Add(-deletesMemory + time.Hour).Unix())
+		if r.ObserveDeletes(false); !r.WALOnly() {
+			t.Error("the deletes expired early")
+		}
+	})
+}
+
+func TestDiskGuardKeepsTheSlotIfItsRecordIsUnreadable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.recordSlot(t, time.Now().Unix())
+		r.server.Noise(2 << 20)
+		r.server.Flush()
+		w, err := r.slots.Status(t.Context(), r.sql)
+		must(t, err)
+		r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("slot-read"), Run: func(*pgfake.Call) ([][]any, error) {
+			return nil, &pgfake.Error{Code: "55P03", Message: "canceling statement due to lock timeout"}
+		}})
+		if drop, err := r.confirmDrop(t.Context(), r.sql, w); drop || err == nil {
+			t.Errorf("confirmDrop = %v, %v; want false and an error", drop, err)
+		}
+	})
+}
+
+// Polling would publish newer events before those whose rows were deleted.
+func TestRelayWaitsForTheSlotIfRowsAreDeleted(t *testing.T) {
+	for _, deleted := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "")
+			r.recordSlot(t, map[bool]int64{true: time.Now().Unix()}[deleted])
+			if why, err := r.MustWait(t.Context()); err != nil || (why != "") != deleted {
+				t.Errorf("with deletes=%v, MustWait = %q, %v", deleted, why, err)
+			}
+			r.server.Crash()
+			if why, err := r.MustWait(t.Context()); err == nil || (why != "") != deleted {
+				t.Errorf("with deletes=%v and no server, MustWait = %q, %v", deleted, why, err)
+			}
+		})
+	}
+}
+
+func TestGapIsUnrecoveredIfAnotherRelayHasSeenDeletes(t *testing.T) {
+	for _, deleted := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "")
+			ctx := t.Context()
+			r.recordSlot(t, map[bool]int64{true: time.Now().Unix()}[deleted])
+			r.server.DropSlot(slotName)
+			w, err := r.slots.Status(ctx, r.sql)
+			must(t, err)
+			_, _, err = r.detectGap(ctx, r.sql, r.info, w, state.Streaming)
+			must(t, err)
+			if _, gap, err := r.stateTable.ReadSlot(ctx, r.sql); err != nil || !gap.Open || gap.Unrecovered() != deleted {
+				t.Errorf("with deletes=%v, the stored gap is %+v (%v)", deleted, gap, err)
+			}
+		})
+	}
+}
+
+// A relay that never polls has no slot to drop, but each moment without a slot loses events.
+func TestGuardRecreatesTheSlotPromptlyIfRowsAreDeleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.mayPoll = false
+		r.recordSlot(t, 0)
+		r.ObserveDeletes(true)
+		guard := r.GuardBetweenSessions()
+		guard.Until(t.Context(), func() bool { return true }) // the first check finds the slot intact
+		r.server.DropSlot(slotName)
+		ctx, done := context.WithTimeout(t.Context(), 2*time.Second)
+		defer done()
+		if !guard.Until(ctx, func() bool { _, exists := r.server.Slot(slotName); return exists }) {
+			t.Error("there is no slot after 2 s")
+		}
+	})
+}

@@ -1,0 +1,167 @@
+package slotlifecycle
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+)
+
+// Intervals between two checks of the slot while the relay does not stream.
+const (
+	guardInterval        = 5 * time.Second
+	walOnlyGuardInterval = time.Second // if the application deletes its rows, a missing slot loses events
+
+	awaitInterval = 50 * time.Millisecond // between two tests of the condition of Guard.Until
+)
+
+// Guard runs the disk guard while no streaming session does: while the relay polls, and between two
+// sessions, which can last as long as a Kafka outage. One goroutine uses it.
+type Guard struct {
+	keeper *Keeper
+	leads  func() bool // nil between sessions
+
+	next   time.Time
+	noSlot bool // the last check left no slot to guard
+	warned bool
+}
+
+// GuardWhilePolling returns a Guard that acts only while leads reports that the relay holds the advisory
+// lock. Once no slot is left, it rests until Reset.
+func (k *Keeper) GuardWhilePolling(leads func() bool) *Guard { return &Guard{keeper: k, leads: leads} }
+
+// GuardBetweenSessions returns a Guard for the time after a session. In at-least-once the caller must
+// hold the advisory lock. In exactly-once the Guard takes it when it has to.
+func (k *Keeper) GuardBetweenSessions() *Guard { return &Guard{keeper: k} }
+
+// NoSlot reports whether the last check left no slot to guard.
+func (g *Guard) NoSlot() bool { return g.noSlot }
+
+// Reset tells the Guard that a slot may have been created.
+func (g *Guard) Reset() { g.noSlot = false }
+
+// Until runs the guard until done returns true. It returns false if ctx is cancelled first.
+func (g *Guard) Until(ctx context.Context, done func() bool) bool {
+	for {
+		if g.due() {
+			g.check(ctx)
+		}
+		if done() {
+			return true
+		}
+		if timing.Sleep(ctx, awaitInterval) != nil {
+			return false
+		}
+	}
+}
+
+// Run runs the guard until ctx is cancelled, and then returns nil.
+func (g *Guard) Run(ctx context.Context) error {
+	g.Until(ctx, func() bool { return false })
+	return nil
+}
+
+func (g *Guard) due() bool {
+	k := g.keeper
+	if !k.mayPoll && !k.WALOnly() || !k.shared.HasState() || time.Now().Before(g.next) {
+		return false
+	}
+	return g.leads == nil || !g.noSlot && g.leads()
+}
+
+func (g *Guard) check(ctx context.Context) {
+	k := g.keeper
+	remains := true
+	var err error
+	if g.leads == nil && k.shared.Guarantee.Transactional() { // exactly-once holds no advisory lock between sessions
+		err = k.guardIfNoLeader(ctx)
+	} else {
+		remains, err = k.guard(ctx)
+	}
+
+	g.noSlot = !remains
+	g.next = time.Now().Add(guardInterval)
+	if k.WALOnly() {
+		g.next = time.Now().Add(walOnlyGuardInterval)
+	}
+	if err != nil && ctx.Err() == nil && !g.warned {
+		g.warned = true
+		k.log.Warn("the disk guard cannot check, drop or recreate the slot", "slot", k.outbox.Names.Slot(), "error", err)
+	}
+}
+
+// guard drops the slot if it retains too much WAL and the relay can poll instead. It recreates a
+// lost slot if the WAL is the only copy of the events. It is for a leader that polls or waits for
+// Kafka, and reports whether a slot remains to be checked.
+func (k *Keeper) guard(ctx context.Context) (remains bool, err error) {
+	err = k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) (err error) {
+		status, err = k.discardIfReplaceable(ctx, sql, info, status)
+		if err != nil {
+			return err
+		}
+
+		_ = k.checkLimit(status) // only for its warning: there is no session to end
+		remains = status.Usable(info)
+		if k.judge(status).recreate {
+			remains, err = k.recreateOutsideSession(ctx, sql, status)
+		}
+		return cmp.Or(ignoreForeign(err), k.storeDeletes(ctx, sql, info))
+	})
+	if _, cannotStream := errors.AsType[*postgres.ModeError](err); cannotStream {
+		return false, nil // Prepare or the next session reports the reason
+	}
+	return remains || err != nil, err
+}
+
+// guardIfNoLeader is guard for a relay without the advisory lock. It takes the lock only while it
+// changes the slot, and does nothing if another relay holds it.
+func (k *Keeper) guardIfNoLeader(ctx context.Context) error {
+	return k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
+		if verdict := k.judge(status); !verdict.drop && !verdict.recreate {
+			return k.checkLimit(status)
+		}
+
+		lock := leader.New(sql.PgConn(), info.TableOID, k.outbox.Shard)
+		if acquired, err := lock.TryAcquire(ctx); !acquired {
+			return err
+		}
+
+		return k.shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) error {
+			_, err := k.guard(ctx)
+			return err
+		})
+	})
+}
+
+func (k *Keeper) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, status slot.Status) (created bool, err error) {
+	info, err := k.Inspect(ctx, sql)
+	if err != nil {
+		return false, err
+	}
+
+	_, gap, err := k.detectGap(ctx, sql, info, status, state.Polling)
+	if err != nil {
+		return false, err
+	}
+	if !gap.Open {
+		return false, nil // a missing slot without a gap never existed, so create none
+	}
+
+	repl, err := k.connectReplication(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer postgres.Close(repl)
+
+	err = k.recreate(ctx, sql, repl, info, status)
+	return err == nil, err
+}

@@ -1,0 +1,209 @@
+package slotlifecycle
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+)
+
+// This file holds the change from polling to streaming. doc.go describes its steps.
+
+// copyLimit bounds the pending rows that are published from the table just before streaming starts.
+// With more, the relay returns to polling.
+const copyLimit = 50_000
+
+// Prepare makes the slot ready for the switch from polling to streaming: it creates the slot if
+// necessary and waits for running write transactions. It runs concurrently with a polling session,
+// on its own connections, and does not take the advisory lock.
+func (k *Keeper) Prepare(ctx context.Context) (err error) {
+	sql, err := postgres.Connect(ctx, k.outbox.Database, 0)
+	if err != nil {
+		return err
+	}
+	defer sql.Close(context.WithoutCancel(ctx))
+
+	info, err := k.Inspect(ctx, sql)
+	if err != nil {
+		return err
+	}
+
+	repl, err := k.connectReplication(ctx)
+	if err != nil {
+		return err
+	}
+	defer postgres.Close(repl)
+
+	status, err := k.slots.Find(ctx, sql)
+	if err != nil {
+		return err
+	}
+
+	if err := slot.CheckStandbys(status); err != nil {
+		return err
+	}
+
+	if status.Usable(info) && status.Unfinished() {
+		return fmt.Errorf("slot %q is still being created by pid %d, which waits for running write transactions", k.outbox.Names.Slot(), status.ActivePID)
+	}
+
+	record, _, err := k.detectGap(ctx, sql, info, status, state.Polling)
+	if err != nil {
+		return err
+	}
+
+	status, err = k.discardIfReplaceable(ctx, sql, info, status)
+	if err != nil {
+		return err
+	}
+	if status.Slot {
+		if err := k.slots.CheckSlot(ctx, sql, status, info.Database); err != nil {
+			return err
+		}
+	}
+
+	if err := k.preparePublication(ctx, sql, info, status, &record); err != nil {
+		return err
+	}
+
+	if !status.Slot {
+		k.polled.stop()
+		k.polled.start(status.Current)
+		if err := k.polled.claim(ctx, sql, info.TableOID, status.Current); err != nil {
+			return err
+		}
+		if err := k.createSlot(ctx, sql, repl, info, nil); err != nil {
+			return err
+		}
+	}
+
+	if record.Slot == "" {
+		if err := k.recordFirstSlot(ctx, sql, info, record); err != nil {
+			return err
+		}
+	}
+
+	// The wait covers only the slot as it is now. If someone replaces or advances it meanwhile, the
+	// session finds another position, and the handover begins again.
+	status, err = k.slots.Status(ctx, sql)
+	if err != nil {
+		return err
+	}
+
+	if err := k.slots.AwaitWriters(ctx, sql); err != nil {
+		return err
+	}
+
+	k.setup.prepared = status.ConfirmedFlush
+	return nil
+}
+
+// recordFirstSlot stores the position of a slot that has never streamed. It already collects events,
+// so losing it before the first stream is a WAL gap too.
+func (k *Keeper) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info table.Info, r state.SlotRecord) error {
+	status, err := k.slots.Status(ctx, sql)
+	if err != nil {
+		return err
+	}
+	if !status.Slot {
+		return nil
+	}
+
+	r.Slot = k.outbox.Names.Slot()
+	r.Confirmed = status.ConfirmedFlush
+
+	_, err = k.stateTable.WriteSlot(ctx, sql, info, r)
+	if errors.Is(err, state.ErrLocked) {
+		return nil // the first stream stores it
+	}
+	return err
+}
+
+// Inherit records the rows that earlier sessions have published, before a copying session settles them
+// outside the stream. It must precede the first row that the session publishes from the table.
+func (s *Start) Inherit(ctx context.Context, published []checkpoint.Pending) error {
+	if !s.copying {
+		return nil
+	}
+
+	if err := s.keeper.polled.claim(ctx, s.sql, s.info.TableOID, 0); err != nil {
+		return err
+	}
+	return s.keeper.polled.Store(ctx, s.sql, published)
+}
+
+// PendingRows returns, in order, the ids of the rows that a copying session must publish from the table.
+// It calls verifyLock during a long search.
+func (s *Start) PendingRows(ctx context.Context, verifyLock func(context.Context) error) (rows []string, err error) {
+	if err := s.outbox.RaiseFloor(ctx, s.sql, s.info, verifyLock); err != nil {
+		return nil, err
+	}
+
+	s.snapshot, rows, err = s.snapshotPending(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if len(rows) > copyLimit {
+		s.keeper.setup.prepared = 0
+		return nil, errors.Join(ErrNeedsPolling, s.writeState(ctx, state.State{Phase: state.Polling}))
+	}
+
+	return rows, nil
+}
+
+const snapshotSQL = "/* walrelay:snapshot */ SELECT pg_current_snapshot()::text"
+
+// snapshotPending takes the MVCC snapshot that divides the rows between polling and streaming. It
+// returns it with the ids of the rows that are pending in it.
+func (s *Start) snapshotPending(ctx context.Context) (snapshot string, rows []string, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	err = pgx.BeginTxFunc(ctx, s.sql, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+		if err := tx.QueryRow(ctx, snapshotSQL).Scan(&snapshot); err != nil {
+			return err
+		}
+		rows, err = s.outbox.FirstIDs(ctx, tx.Conn(), s.info, s.outbox.PendingAboveFloorSQL(s.info), copyLimit+1)
+		return err
+	})
+	if err != nil {
+		return "", nil, fmt.Errorf("take a snapshot of the table: %w", err)
+	}
+
+	return snapshot, rows, nil
+}
+
+// Copied records that the result of PendingRows is published and settled, which completes the handover.
+func (s *Start) Copied(ctx context.Context, rows int) error {
+	at, err := insertLSN(ctx, s.sql)
+	if err != nil {
+		return err
+	}
+
+	if err := s.writeState(ctx, state.State{Phase: state.Streaming, Snapshot: s.snapshot, Until: at}); err != nil {
+		return err
+	}
+
+	s.keeper.polled.handOver(s.snapshot)
+	s.log.Info("handover complete: streaming from the slot", "slot", s.outbox.Names.Slot(), "rows_copied", rows, "snapshot", s.snapshot, "lsn", at.String())
+	return nil
+}
+
+// insertLSN returns the server's current WAL insert position.
+func insertLSN(ctx context.Context, sql *pgx.Conn) (at pglogrepl.LSN, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	if err := sql.QueryRow(ctx, "/* walrelay:insert-lsn */ SELECT pg_current_wal_insert_lsn()").Scan(&at); err != nil {
+		return 0, fmt.Errorf("read the WAL insert position: %w", err)
+	}
+	return at, nil
+}

@@ -1,0 +1,190 @@
+package slotlifecycle
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/delivery"
+	"walrelay/internal/size"
+	"walrelay/postgres"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+)
+
+// Options configure a Keeper.
+type Options struct {
+	Shared       *delivery.Shared
+	Names        *slot.Names // the same as Shared.Outbox.Names
+	ExistingRows ExistingRows
+	Registry     prometheus.Registerer
+
+	MaxRetainedWAL size.Bytes // 0 is unlimited
+	Failover       bool       // create failover slots
+	MayPoll        bool       // the relay can poll, so it may drop a slot that retains too much WAL
+}
+
+// ExistingRows is the policy for rows that the slot lacks. It is called under the advisory lock.
+type ExistingRows interface {
+	// Existing applies RELAY_EXISTING_ROWS at the first start.
+	Existing(context.Context, *pgx.Conn, table.Info) error
+	// Unknown decides whether to publish or skip existing rows with RELAY_AFTER_PUBLISH=keep, which
+	// does not record whether they are published. hadLeader is false at the first start.
+	Unknown(ctx context.Context, conn *pgx.Conn, info table.Info, hadLeader bool) (publish, skip bool, err error)
+}
+
+// Keeper owns the slot and the publication of one outbox. Its methods that change either require the
+// relay to be the leader, unless they take the advisory lock themselves.
+type Keeper struct {
+	outbox       *table.Outbox
+	shared       *delivery.Shared
+	log          *slog.Logger
+	slots        *slot.Manager
+	stateTable   state.Table
+	existingRows ExistingRows
+	mayPoll      bool
+	gaps         *prometheus.CounterVec
+
+	clock      postgres.Clock
+	polled     Polled
+	deletedAt  atomic.Int64  // Unix time when the application last deleted an unpublished row, or 0
+	settledLSN atomic.Uint64 // the stream has settled all rows before it; for the disk guard
+	lastGap    atomic.Pointer[state.Gap]
+	lastStatus atomic.Pointer[slot.Status]
+
+	warnedUnlimited atomic.Bool
+	warnedOverLimit atomic.Bool
+	warnedRetention atomic.Bool
+	warnedUnlogged  atomic.Pointer[[]string] // partitions at the last check
+	warnedStateless bool                     // used only by Start
+
+	// State that outlives a session. It needs no lock, because one session runs at a time.
+	setup       slotSetup
+	last        lastStream
+	crashes     crashes
+	undecodable *Undecodable // WAL for the next session to skip
+}
+
+// slotSetup is the progress of creating the slot and the publication, which can span sessions.
+type slotSetup struct {
+	skipExisting bool          // do not publish rows that predate the slot that is about to be created
+	creatingAt   pglogrepl.LSN // if not 0, a slot from this LSN on may be a new one that was not checked for existing rows; only with walrelay_state
+	prepared     pglogrepl.LSN // the slot's confirmed LSN after Prepare, or 0
+	publishedAt  pglogrepl.LSN // an LSN from which the publication is known to include the table
+}
+
+// created forgets what applies only until a slot exists.
+func (s *slotSetup) created() {
+	s.skipExisting = false
+	s.creatingAt = 0
+}
+
+// mayHaveCreated reports whether the slot can be that of an interrupted creation. A restore or failover can bring back an older one.
+func (s *slotSetup) mayHaveCreated(status slot.Status) bool {
+	return status.Slot && s.creatingAt != 0 && (status.ConfirmedFlush >= s.creatingAt || status.ConfirmedFlush == 0) // see slot.Status.Unfinished
+}
+
+// lastStream is what the last session that streamed knew about the slot when it ended.
+type lastStream struct {
+	streamed bool             // the table has not been polled since, so a missing slot is an error
+	settled  pglogrepl.LSN    // all rows before it are settled
+	record   state.SlotRecord // used if walrelay_state is unavailable
+}
+
+// New returns a Keeper and registers its metrics. It opens no connection.
+func New(o Options) *Keeper {
+	k := &Keeper{
+		outbox: o.Shared.Outbox, shared: o.Shared, log: o.Shared.Log, stateTable: state.For(o.Shared.Outbox),
+		existingRows: o.ExistingRows, mayPoll: o.MayPoll, gaps: newGapCounter(o.Registry),
+	}
+	k.slots = &slot.Manager{
+		Outbox: k.outbox, Names: o.Names, MaxRetainedWAL: o.MaxRetainedWAL, Failover: o.Failover, Log: k.log,
+		Shows: k.shows, OnClock: func(before, server, after time.Time) { k.clock.Observe(k.log, before, server, after) },
+	}
+
+	k.polled.shared = k.shared
+	k.polled.stateTable = k.stateTable
+	k.lastStatus.Store(new(slot.Status))
+	return k
+}
+
+// Process identifies this process in walrelay_state.
+func (k *Keeper) Process() state.Process { return k.shared.Continuity.Process() }
+
+// StreamName identifies the stream that stored progress belongs to.
+func (k *Keeper) StreamName() string { return k.slots.Names.Stream() + k.stateTable.StreamSuffix() }
+
+// Clock returns PostgreSQL's clock, which every check of the slot reads.
+func (k *Keeper) Clock() *postgres.Clock { return &k.clock }
+
+// Polled returns the record of the polled rows that the slot will replay.
+func (k *Keeper) Polled() *Polled { return &k.polled }
+
+// LastStatus returns the slot status that a streaming session read last. over is why the slot retains
+// too much WAL, or empty.
+func (k *Keeper) LastStatus() (status slot.Status, over string) {
+	status = *k.lastStatus.Load()
+	return status, k.slots.OverLimit(status)
+}
+
+// Streamed reports whether this process has streamed since the last call of ForgetStream.
+func (k *Keeper) Streamed() bool { return k.last.streamed }
+
+// ForgetStream makes the next session accept a missing slot, as that of a new process would.
+func (k *Keeper) ForgetStream() { k.last.streamed = false }
+
+func (k *Keeper) shows() state.Shows {
+	return state.TableShows(k.outbox.AfterPublish, k.shared.LeavingKeep(), k.deletedAt.Load() != 0)
+}
+
+// settles reports whether the table shows which of its rows are published, even if the slot is lost.
+func (k *Keeper) settles() bool { return k.shows() != state.ShowsNothing }
+
+// AwaitWriters waits until the write transactions that are running have ended, and fails if that takes long.
+func (k *Keeper) AwaitWriters(ctx context.Context, conn *pgx.Conn) error {
+	return k.slots.AwaitWriters(ctx, conn)
+}
+
+// SkipCost describes what skipping the slot's WAL does to the unpublished events.
+func (k *Keeper) SkipCost() string { return k.slots.SkipCost() }
+
+// Inspect describes the table and verifies that the server can stream it.
+func (k *Keeper) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
+	info, err := k.outbox.Inspect(ctx, conn)
+	if err != nil {
+		return info, err
+	}
+
+	if err := cmp.Or(k.outbox.CheckStreamable(info), k.outbox.CheckRowFilters(info)); err != nil {
+		return info, err
+	}
+
+	if !postgres.SupportsLogicalDecoding(info.Version, info.WALLevel) {
+		return info, &postgres.ModeError{
+			Cause:  postgres.CauseWALLevel,
+			Reason: fmt.Sprintf("wal_level is %s", info.WALLevel),
+			Remedy: postgres.WALLevelAdvice,
+		}
+	}
+
+	return info, nil
+}
+
+// withSlot calls f with a new connection and the current state of the slot.
+func (k *Keeper) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slot.Status) error) error {
+	return k.outbox.WithConn(ctx, func(sql *pgx.Conn, info table.Info) error {
+		status, err := k.slots.Status(ctx, sql)
+		if err != nil {
+			return err
+		}
+		return f(sql, info, status)
+	})
+}

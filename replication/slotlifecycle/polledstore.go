@@ -1,0 +1,142 @@
+package slotlifecycle
+
+import (
+	"context"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+)
+
+// If a polled row is no longer in the table, another process cannot tell it from a row that the
+// application deleted before a poll saw it. A relay that deletes rows, or delivers exactly once,
+// therefore stores polled rows in walrelay_state before it settles them, if the slot will replay them.
+
+// polledTarget holds the arguments for state.Table.AddPolled.
+type polledTarget struct {
+	tableOID  uint32
+	delivered pglogrepl.LSN
+}
+
+// deletes reports whether published rows are removed.
+func (p *Polled) deletes() bool { return p.shared.Outbox.AfterPublish == checkpoint.Delete }
+
+// stores reports whether walrelay_state lists the polled rows that the slot will replay. A reusable id
+// would not prove that a row is the one that was polled.
+func (p *Polled) stores(info table.Info) bool {
+	return (p.shared.Guarantee.Transactional() || p.deletes()) && !info.Model.ReusableIDs()
+}
+
+// setTarget enables Store for the table, if it applies.
+func (p *Polled) setTarget(info table.Info, delivered pglogrepl.LSN) {
+	var target *polledTarget
+	if p.stores(info) {
+		target = &polledTarget{info.TableOID, delivered}
+	}
+	p.target.Store(target)
+}
+
+// claim stores this process as the last leader, with the LSN from which walrelay_state lists every polled
+// row, or with 0 if this relay does not store them. It must precede the first row that a session polls.
+// from is an LSN such that no later commit has been published yet, or 0 if none is known.
+func (p *Polled) claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, from pglogrepl.LSN) error {
+	return p.shared.Claim(ctx, conn, tableOID, func(last state.LastLeader) pglogrepl.LSN {
+		p.succeed(last)
+		if p.target.Load() == nil {
+			return 0
+		}
+		return earliest(last.StoredFrom, from)
+	})
+}
+
+// ClaimLead is the claim of a session that streams. It polls no row, so the stored record of polled rows stays complete.
+// If the claim is locked, the stream starts without it, and the next session begins a new delivery.Term.
+func (s *Start) ClaimLead(ctx context.Context) error {
+	err := s.shared.Claim(ctx, s.sql, s.info.TableOID, func(last state.LastLeader) pglogrepl.LSN {
+		s.keeper.polled.succeed(last)
+		return last.StoredFrom
+	})
+	if postgres.IsLockTimeout(err) {
+		return nil
+	}
+	return err
+}
+
+// succeed marks the record of polled rows in memory as incomplete if the last leader was another process, which may have
+// polled further rows. It must precede the write that replaces last, because that write may commit although it reports an error.
+func (p *Polled) succeed(last state.LastLeader) {
+	if last.Process != p.shared.Continuity.Process() {
+		p.markIncomplete()
+	}
+}
+
+// Store records published rows that are about to be settled outside the stream.
+func (p *Polled) Store(ctx context.Context, conn *pgx.Conn, published []checkpoint.Pending) error {
+	target := p.target.Load()
+	if target == nil || !p.shared.HasState() {
+		return nil
+	}
+
+	rows := p.unstored(published)
+	if len(rows) == 0 {
+		return nil
+	}
+
+	added, err := p.stateTable.AddPolled(ctx, conn, target.tableOID, rows, target.delivered)
+	if err != nil {
+		return err
+	}
+
+	full := p.markStored(rows)
+	if added && !full {
+		return nil
+	}
+
+	p.target.Store(nil)
+	if p.shared.Guarantee.Transactional() {
+		p.shared.Log.Warn("exactly-once: too many polled rows to record: further ones can be published twice if the application deletes rows", "limit", polledLimit)
+	}
+
+	return p.claim(ctx, conn, target.tableOID, 0)
+}
+
+// unstored omits dead letters, which are not on Kafka, and locked rows that are being retried.
+func (p *Polled) unstored(published []checkpoint.Pending) (rows []checkpoint.Row) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for _, r := range published {
+		if p.stored != nil && !r.Parked && !p.stored[r.Row] {
+			rows = append(rows, r.Row)
+		}
+	}
+	return rows
+}
+
+func (p *Polled) markStored(rows []checkpoint.Row) (full bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.stored == nil { // the slot was dropped meanwhile
+		return false
+	}
+
+	for _, row := range rows {
+		p.stored[row] = true
+	}
+	return len(p.stored) >= polledLimit
+}
+
+// StoreStreamed adds streamed rows to the stored record, before the relay deletes them ahead of its stored progress. If it polled
+// next, the slot would replay them like polled rows. A full record omits them, which can only cause duplicates.
+func (w *Watcher) StoreStreamed(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Row) error {
+	if len(rows) == 0 || !w.keeper.polled.stores(w.info) {
+		return nil
+	}
+	_, err := w.keeper.stateTable.AddPolled(ctx, conn, w.info.TableOID, rows, w.record.Confirmed)
+	return err
+}

@@ -1,0 +1,89 @@
+package slotlifecycle
+
+import (
+	"context"
+
+	"walrelay/checkpoint"
+	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
+)
+
+// The initial snapshot publishes existing rows that RELAY_AFTER_PUBLISH=keep cannot mark. The ids
+// of the rows visible in one MVCC snapshot are stored in walrelay_state, and those rows are
+// published from the table. The stream delivers the rest.
+
+// takeSnapshot creates the slot if it is missing, and stores the ids of the existing rows.
+func (s *Start) takeSnapshot(ctx context.Context, status slot.Status) error {
+	if !status.Slot {
+		if err := s.createSlotForSnapshot(ctx, status); err != nil {
+			return err
+		}
+	}
+
+	if err := s.keeper.slots.AwaitWriters(ctx, s.sql); err != nil {
+		return err
+	}
+
+	s.onSnapshot()
+	s.log.Info("listing the rows of the initial snapshot", "table", s.outbox.Table.String())
+
+	stored, err := s.keeper.stateTable.TakeSnapshot(ctx, s.repl, s.info)
+	if err == nil {
+		s.stored = stored.Replacing(s.stored)
+	}
+
+	return err
+}
+
+// createSlotForSnapshot first records the slot's purpose, for resumesSnapshot.
+func (s *Start) createSlotForSnapshot(ctx context.Context, status slot.Status) error {
+	if err := s.keeper.preparePublication(ctx, s.sql, s.info, status, &s.record); err != nil {
+		return err
+	}
+	if err := s.keeper.stateTable.RequestSnapshot(ctx, s.sql, s.info, s.outbox.Names.Slot()); err != nil {
+		return err
+	}
+	return s.keeper.createSlot(ctx, s.sql, s.repl, s.info, nil)
+}
+
+// resumesSnapshot reports whether a first start that finds a slot takes an initial snapshot. It does so
+// only if an interrupted takeSnapshot left that slot. Any other slot is assumed to come from a previous
+// reader, such as Debezium, that has published the existing rows.
+func (s *Start) resumesSnapshot(ctx context.Context) (bool, error) {
+	snapshot, err := s.keeper.stateTable.SnapshotRequested(ctx, s.sql, s.outbox.Names.Slot())
+	if snapshot {
+		snapshot, _, err = s.keeper.existingRows.Unknown(ctx, s.sql, s.info, false) // RELAY_EXISTING_ROWS may have changed since
+	}
+	if err == nil && !snapshot {
+		s.log.Info("the slot already exists: rows before its position are not published", "slot", s.outbox.Names.Slot())
+	}
+	return snapshot, err
+}
+
+// cancelSnapshot handles a change from keep to mark or delete during the initial snapshot. The phase
+// must already be Polling.
+func (s *Start) cancelSnapshot(ctx context.Context) error {
+	s.log.Warn("RELAY_AFTER_PUBLISH changed during the initial snapshot: publishing all pending rows, including any that the snapshot has already published")
+	if err := s.keeper.stateTable.CancelSnapshot(ctx, s.sql); err != nil {
+		return err
+	}
+	return ErrNeedsPolling
+}
+
+// NextSnapshotChunk returns the next rows of the initial snapshot, or nil if none remain.
+func (s *Start) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, error) {
+	if s.keeper.settles() || !s.shared.HasState() { // with mark and delete, polling publishes the existing rows
+		return nil, nil
+	}
+	return s.keeper.stateTable.NextSnapshotChunk(ctx, s.sql, s.info)
+}
+
+// RemoveFromSnapshot removes published rows from the initial snapshot's remaining ids. The previous
+// session may have ended after Kafka committed them, but before it recorded that.
+func (s *Start) RemoveFromSnapshot(ctx context.Context, published []checkpoint.Pending) error {
+	chunk, err := s.NextSnapshotChunk(ctx)
+	if chunk == nil {
+		return err
+	}
+	return chunk.RemoveInherited(ctx, s.sql, s.info, published)
+}

@@ -1,0 +1,60 @@
+package auth
+
+import (
+	"log/slog"
+	"sync"
+
+	"walrelay/internal/plain"
+)
+
+// Secret is a password or token. It is redacted when it is formatted.
+type Secret struct{ value, path string }
+
+// NewSecret returns a secret whose value was read from path, unless that is empty.
+func NewSecret(value, path string) Secret { return Secret{value: value, path: path} }
+
+func (Secret) String() string     { return "(secret)" }
+func (s Secret) GoString() string { return s.String() }
+
+func (s Secret) set() bool { return s.value != "" }
+
+// SecretFile reloads a secret from its file. If the file is unreadable or empty, as it may be
+// during rotation, it keeps the last value and logs once.
+type SecretFile struct {
+	secret Secret
+	name   string // the environment variable, for logging
+	log    *slog.Logger
+
+	mu struct {
+		sync.Mutex
+		logged bool
+	}
+}
+
+// NewSecretFile takes the name of the environment variable, for the log.
+func NewSecretFile(s Secret, name string, log *slog.Logger) *SecretFile {
+	return &SecretFile{secret: s, name: name, log: log}
+}
+
+// Read returns the current value.
+func (f *SecretFile) Read() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	if f.secret.path == "" {
+		return f.secret.value
+	}
+
+	value, err := plain.ReadSecret(f.secret.path)
+	if err != nil {
+		if !f.mu.logged {
+			f.mu.logged = true
+			f.log.Warn("cannot reload a secret: using the previous value", "variable", f.name+"_FILE", "error", err)
+		}
+		return f.secret.value
+	}
+
+	f.secret.value = value
+	f.mu.logged = false
+	return value
+}
