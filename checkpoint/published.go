@@ -173,7 +173,7 @@ func (t *Tracker) KeepAcknowledged() { t.keepAcknowledged.Store(true) }
 
 func (t *Tracker) pendingLocked(token uint64) Pending {
 	s := t.cell(token)
-	return Pending{Row: s.row, XID: s.xid, key: s.key}
+	return Pending{Row: s.row, XID: s.xid, Key: s.key}
 }
 
 // FillRecord fills in the checkpoint record for a Kafka transaction that ends with token. In-flight

@@ -242,7 +242,7 @@ func (t *Tracker) AddRecovered(rows []Pending) error {
 			}
 		}
 
-		t.source.key = r.key
+		t.source.key = r.Key
 		t.AddResolved(r.Row)
 	}
 

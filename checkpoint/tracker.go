@@ -72,7 +72,7 @@ type Tracker struct {
 		first   uint64 // token of the first row of the open transaction
 		ordinal uint32 // Insert messages so far in the open transaction
 		open    bool
-		key     keyHash   // hash of the next row's record key; set by OrderBy
+		key     KeyHash   // hash of the next row's record key; set by OrderBy
 		flags   cellFlags // of the next row; set by AddUnlisted
 		xid     uint32    // id of the open transaction
 		final   pglogrepl.LSN
@@ -117,7 +117,7 @@ type cell struct {
 	size      atomic.Uint32 // bytes in flight
 	recovered bool          // an earlier session published the row
 	flags     cellFlags
-	key       keyHash
+	key       KeyHash
 	ordinal   uint32 // index among the transaction's Insert messages
 	xid       uint32
 	final     pglogrepl.LSN // final LSN of the transaction's Begin message
@@ -360,7 +360,7 @@ type Pending struct {
 
 	Parked bool // the row is not published, and its dead letter has to be written
 
-	key keyHash
+	Key KeyHash
 }
 
 // Pending appends up to limit unsettled rows to dst, oldest first. It stops at the first row that
@@ -380,7 +380,7 @@ func (t *Tracker) PendingAfter(dst []Pending, after uint64, limit int) []Pending
 		if state != stateDeadLetter && (state != stateResolved || !t.settles) {
 			continue
 		}
-		dst = append(dst, Pending{Token: token, Row: s.row, XID: s.xid, Parked: state == stateDeadLetter, key: s.key})
+		dst = append(dst, Pending{Token: token, Row: s.row, XID: s.xid, Parked: state == stateDeadLetter, Key: s.key})
 		limit--
 	}
 

@@ -2,15 +2,10 @@ package checkpoint
 
 import (
 	"errors"
-	"os"
 	"testing"
 
 	"github.com/jackc/pglogrepl"
-
-	"walrelay/test/harness"
 )
-
-func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
 
 // In steady state, tracking rows and transactions must not allocate.
 func TestNoAllocationPerEvent(t *testing.T) {

@@ -9,11 +9,12 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
 func TestAdmitForgetsThePreviousSession(t *testing.T) {
-	letters := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), checkpoint.NewDeadLetterBuffer(true), oneTopic{})
+	letters := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), settle.NewDeadLetterBuffer(true), oneTopic{})
 	s := &Shared{Tables: NoTables{}, Guarantee: AtLeastOnce{}, DeadLetters: letters}
 	row := checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}
 	at := outbox.Position{LSN: 100}
@@ -21,7 +22,7 @@ func TestAdmitForgetsThePreviousSession(t *testing.T) {
 	s.admission.Store(&Admission{ShardedByAggregateID: true})
 	s.SetStreamStart(StreamStart{Copying: true, Replays: true})
 	letters.Diversion.Begin(true)
-	letters.Load(checkpoint.DeadLetterColumns{}, checkpoint.BlockedKeys{}, Known{Unblocking: map[checkpoint.Row]outbox.Position{row: at}})
+	letters.Load(settle.DeadLetterColumns{}, settle.BlockedKeys{}, Known{Unblocking: map[checkpoint.Row]outbox.Position{row: at}})
 
 	expect := func(want bool) {
 		t.Helper()

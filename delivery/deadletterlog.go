@@ -6,12 +6,13 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/postgres/settle"
 )
 
 // report logs and counts a row once the Settler knows its fate. Until then it may still get no dead
 // letter, because the table's row can be marked or deleted already.
-func (d *DeadLetters) report(row checkpoint.Row, key []byte, letter checkpoint.DeadLetter, result checkpoint.Outcome) {
-	poison := letter.Reason == checkpoint.Poison
+func (d *DeadLetters) report(row checkpoint.Row, key []byte, letter settle.DeadLetter, result settle.Outcome) {
+	poison := letter.Reason == settle.Poison
 	warn := func(message string, more ...any) {
 		rows, due := d.countLine(message)
 		if !due {
@@ -27,7 +28,7 @@ func (d *DeadLetters) report(row checkpoint.Row, key []byte, letter checkpoint.D
 		d.log.Warn(message, append(append(attrs, "rows_since_last_line", rows), more...)...)
 	}
 
-	if result == checkpoint.Touched {
+	if result == settle.Touched {
 		d.rows.WithLabelValues(string(letter.Reason)).Inc()
 		if poison {
 			warn("row dead-lettered: it cannot be published",
@@ -40,7 +41,7 @@ func (d *DeadLetters) report(row checkpoint.Row, key []byte, letter checkpoint.D
 	d.skipped.Add(1)
 
 	switch {
-	case result == checkpoint.RowGone:
+	case result == settle.RowGone:
 		warn("event discarded: its row was deleted before it could be dead-lettered")
 	case poison:
 		if d.Discarded != nil {

@@ -14,6 +14,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
@@ -27,7 +28,7 @@ type Router interface {
 // DeadLetters buffers rows for the dead-letter table, and logs and counts them. Only the active
 // session's goroutine may modify it.
 type DeadLetters struct {
-	Buffer    *checkpoint.DeadLetterBuffer
+	Buffer    *settle.DeadLetterBuffer
 	Diversion Diversion
 	Program   table.Program
 	KeyLimit  deadletter.KeyLimit // constant
@@ -36,7 +37,7 @@ type DeadLetters struct {
 	known Known
 
 	// former stands in for Buffer in a relay that halts, and knows only the completed dead letters. See SetFormer.
-	former *checkpoint.DeadLetterBuffer
+	former *settle.DeadLetterBuffer
 
 	// Discarded, if set, counts the unpublishable rows that got no dead letter because they were marked.
 	Discarded prometheus.Counter
@@ -59,12 +60,12 @@ type DeadLetters struct {
 var warnThresholds = [...]int{1_000, 10_000, 100_000}
 
 // NewDeadLetters registers the dead-letter metrics.
-func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkpoint.DeadLetterBuffer, router Router) *DeadLetters {
+func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *settle.DeadLetterBuffer, router Router) *DeadLetters {
 	d := &DeadLetters{Buffer: letters, KeyLimit: deadletter.KeyLimitFor(0), log: log, router: router}
 	d.rows = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."},
 		[]string{"reason"})
-	for _, reason := range []checkpoint.DeadLetterReason{checkpoint.Poison, checkpoint.Blocked, checkpoint.Paused} {
+	for _, reason := range []settle.DeadLetterReason{settle.Poison, settle.Blocked, settle.Paused} {
 		d.rows.WithLabelValues(string(reason))
 	}
 
@@ -89,7 +90,7 @@ func (d *DeadLetters) Key(ev *outbox.Event) []byte { return d.known.KeyFormat.St
 func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Position, err error) *PoisonError {
 	on, why := d.Buffer.Enabled()
 	if !row.IsComplete() { // a row without ids cannot be copied from the outbox
-		var columns checkpoint.DeadLetterColumns
+		var columns settle.DeadLetterColumns
 		if on {
 			columns = d.Buffer.Columns()
 		}
@@ -105,7 +106,7 @@ func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 	letter.KeepRecord = errors.Is(err, ErrPayloadUnknown)
 	d.add(ev, row, at, letter)
 
-	if letter.Reason != checkpoint.Poison {
+	if letter.Reason != settle.Poison {
 		return nil
 	}
 	if !d.Buffer.BlocksKeys() { // later rows overtake this one, so it needs its dead letter even if the session ends first
@@ -142,7 +143,7 @@ func (d *DeadLetters) AddIfBlocked(ev *outbox.Event, row checkpoint.Row, at outb
 }
 
 // BlockReason returns why the row must wait in the dead-letter table, or "".
-func (d *DeadLetters) BlockReason(ev *outbox.Event, row checkpoint.Row, at outbox.Position) checkpoint.DeadLetterReason {
+func (d *DeadLetters) BlockReason(ev *outbox.Event, row checkpoint.Row, at outbox.Position) settle.DeadLetterReason {
 	if d.Buffer.BlockedKeys().Len() == 0 && len(d.Diversion.topics) == 0 {
 		return ""
 	}
@@ -151,20 +152,20 @@ func (d *DeadLetters) BlockReason(ev *outbox.Event, row checkpoint.Row, at outbo
 	switch {
 	case topic == "", ev.KeyUnread:
 	case d.Buffer.BlockedKeys().Blocks(topic, d.Key(ev), at) && d.router.Allows(topic):
-		return checkpoint.Blocked
+		return settle.Blocked
 	case slices.Contains(d.Diversion.topics, topic) && row.IsComplete() && d.router.Allows(topic):
-		return checkpoint.Paused
+		return settle.Paused
 	}
 
 	return ""
 }
 
 // AddBlocked dead-letters a row for the reason that BlockReason returned.
-func (d *DeadLetters) AddBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position, reason checkpoint.DeadLetterReason) {
-	d.add(ev, row, at, checkpoint.DeadLetter{Reason: reason})
+func (d *DeadLetters) AddBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position, reason settle.DeadLetterReason) {
+	d.add(ev, row, at, settle.DeadLetter{Reason: reason})
 }
 
-func (d *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Position, letter checkpoint.DeadLetter) {
+func (d *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Position, letter settle.DeadLetter) {
 	if letter.Topic == "" {
 		letter.Topic = d.Topic(ev)
 	}
@@ -224,8 +225,8 @@ func (d *DeadLetters) WarnIfOmitted(confirmed pglogrepl.LSN, replays bool) {
 
 // CauseOf converts an error to the metadata of a dead letter. An error with a DeadLetter method
 // supplies the topic and the error code.
-func CauseOf(err error) checkpoint.DeadLetter {
-	letter := checkpoint.DeadLetter{Reason: checkpoint.Poison, Code: "rejected", Err: err.Error()}
+func CauseOf(err error) settle.DeadLetter {
+	letter := settle.DeadLetter{Reason: settle.Poison, Code: "rejected", Err: err.Error()}
 	var known interface {
 		error
 		DeadLetter() (topic, code string)
@@ -235,7 +236,7 @@ func CauseOf(err error) checkpoint.DeadLetter {
 	}
 
 	if _, paused := errors.AsType[*PausedError](err); paused {
-		letter.Reason = checkpoint.Paused
+		letter.Reason = settle.Paused
 		letter.Code = ""
 		letter.Err = ""
 	}
@@ -249,9 +250,9 @@ func (d *DeadLetters) RowGoneError(row checkpoint.Row) error {
 	letter := d.Buffer.Get(row)
 	why := letter.Err
 	switch letter.Reason {
-	case checkpoint.Blocked:
+	case settle.Blocked:
 		why = "an earlier row with the same key and topic is dead-lettered"
-	case checkpoint.Paused:
+	case settle.Paused:
 		why = (&PausedError{Topic: letter.Topic, Program: d.Program}).Error()
 	}
 

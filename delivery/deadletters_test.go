@@ -13,12 +13,13 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 )
 
 // Each threshold is logged once, and again after the count has dropped below it.
 func TestDeadLetterThresholdWarnings(t *testing.T) {
 	var log strings.Builder
-	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), checkpoint.NewDeadLetterBuffer(true), oneTopic{})
+	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), settle.NewDeadLetterBuffer(true), oneTopic{})
 	expect := func(want int, cond string) {
 		t.Helper()
 		if got := strings.Count(log.String(), "are accumulating"); got != want {
@@ -26,7 +27,7 @@ func TestDeadLetterThresholdWarnings(t *testing.T) {
 		}
 	}
 
-	h.Buffer.Begin(checkpoint.DeadLetterColumns{}, checkpoint.BlockedKeys{}, nil)
+	h.Buffer.Begin(settle.DeadLetterColumns{}, settle.BlockedKeys{}, nil)
 	h.SetRows(998)
 	row := checkpoint.Row{EventID: outbox.EventID{1}}
 	for row.RowID = 1; row.RowID < 4; row.RowID++ {
@@ -57,11 +58,11 @@ func (unlistedTopic) Allows(string) bool { return false }
 
 // Each such row needs its own error, or dead-letter discard --code unroutable would remove only the first of a key.
 func TestRowOfAnUnlistedTopicIsNotBlocked(t *testing.T) {
-	for router, want := range map[Router]checkpoint.DeadLetterReason{oneTopic{}: checkpoint.Blocked, unlistedTopic{}: ""} {
-		h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), checkpoint.NewDeadLetterBuffer(true), router)
-		var keys checkpoint.BlockedKeys
+	for router, want := range map[Router]settle.DeadLetterReason{oneTopic{}: settle.Blocked, unlistedTopic{}: ""} {
+		h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), settle.NewDeadLetterBuffer(true), router)
+		var keys settle.BlockedKeys
 		keys.Block("t", []byte("a"), outbox.Position{})
-		h.Buffer.Begin(checkpoint.DeadLetterColumns{}, keys, nil)
+		h.Buffer.Begin(settle.DeadLetterColumns{}, keys, nil)
 
 		row := checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}
 		if got := h.BlockReason(&outbox.Event{AggregateID: []byte("a")}, row, outbox.Position{}); got != want {
@@ -76,14 +77,14 @@ func (c *byteCount) AddDeadLetterBytes(bytes int64) { *c += byteCount(bytes) }
 
 func TestBlockedKeysReserveMemory(t *testing.T) {
 	var reserved byteCount
-	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), checkpoint.NewDeadLetterBuffer(true), oneTopic{})
+	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), settle.NewDeadLetterBuffer(true), oneTopic{})
 	h.Memory = &reserved
 	for _, session := range []struct{ keys, mib int }{{100, 0}, {70_000, 2}, {0, 0}} {
-		var keys checkpoint.BlockedKeys
+		var keys settle.BlockedKeys
 		for key := range session.keys {
 			keys.Block("t", fmt.Append(nil, key), outbox.Position{})
 		}
-		h.Buffer.Begin(checkpoint.DeadLetterColumns{}, keys, nil)
+		h.Buffer.Begin(settle.DeadLetterColumns{}, keys, nil)
 		h.SetRows(session.keys)
 		if int(reserved) != session.mib<<20 {
 			t.Errorf("%d keys reserve %d bytes, want %d MiB", session.keys, reserved, session.mib)

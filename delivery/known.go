@@ -4,6 +4,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 )
 
 // Known is what a session has read about the dead letters at its start.
@@ -23,21 +24,21 @@ func (k Known) completedRows() map[checkpoint.Row]struct{} {
 }
 
 // Load replaces what the session knows, and enables Buffer, so that rows can be dead-lettered.
-func (d *DeadLetters) Load(columns checkpoint.DeadLetterColumns, keys checkpoint.BlockedKeys, known Known) {
+func (d *DeadLetters) Load(columns settle.DeadLetterColumns, keys settle.BlockedKeys, known Known) {
 	d.known = known
 	d.Buffer.Begin(columns, keys, known.completedRows())
 }
 
 // SetFormer is Load for a relay that has no Buffer, because it halts. It makes Covers report the completed dead letters.
-func (d *DeadLetters) SetFormer(columns checkpoint.DeadLetterColumns, known Known) {
+func (d *DeadLetters) SetFormer(columns settle.DeadLetterColumns, known Known) {
 	d.known = known
-	d.former = checkpoint.NewDeadLetterBuffer(false)
-	d.former.Begin(columns, checkpoint.BlockedKeys{}, known.completedRows())
+	d.former = settle.NewDeadLetterBuffer(false)
+	d.former.Begin(columns, settle.BlockedKeys{}, known.completedRows())
 }
 
 // ClearFormer undoes SetFormer, except that WarnIfOmitted still warns if the table cannot be read again.
 func (d *DeadLetters) ClearFormer() {
-	d.SetFormer(checkpoint.DeadLetterColumns{}, Known{Omitted: d.known.Omitted})
+	d.SetFormer(settle.DeadLetterColumns{}, Known{Omitted: d.known.Omitted})
 }
 
 // HasUnblocking reports whether the session knows an open dead letter that blocks no key.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/postgres/settle"
 )
 
 // lockExpiry is how long a LockedRow stays current without another attempt to settle it, which is normally due every second.
@@ -23,9 +24,9 @@ type LockedRow struct {
 // LockWatch follows the first row that could not be settled, also across sessions.
 type LockWatch struct{ first atomic.Pointer[LockedRow] }
 
-func (w *LockWatch) observe(row checkpoint.Row, outcome checkpoint.Outcome) {
+func (w *LockWatch) observe(row checkpoint.Row, outcome settle.Outcome) {
 	first := w.first.Load()
-	if outcome != checkpoint.Locked && outcome != checkpoint.Invisible {
+	if outcome != settle.Locked && outcome != settle.Invisible {
 		if first != nil && first.Row == row {
 			w.first.Store(nil)
 		}
@@ -40,7 +41,7 @@ func (w *LockWatch) observe(row checkpoint.Row, outcome checkpoint.Outcome) {
 		}
 		since = first.Since
 	}
-	w.first.Store(&LockedRow{Row: row, Since: since, triedAt: now, invisible: outcome == checkpoint.Invisible})
+	w.first.Store(&LockedRow{Row: row, Since: since, triedAt: now, invisible: outcome == settle.Invisible})
 }
 
 // Current returns the locked row, or nil. Any goroutine may call it.

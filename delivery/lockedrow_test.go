@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/postgres/settle"
 )
 
 func TestLockWatch(t *testing.T) {
@@ -14,9 +15,9 @@ func TestLockWatch(t *testing.T) {
 		first := checkpoint.Row{RowID: 1}
 		second := checkpoint.Row{RowID: 2}
 		for range 60 {
-			w.observe(first, checkpoint.Locked)
-			w.observe(second, checkpoint.Locked)
-			w.observe(checkpoint.Row{RowID: 3}, checkpoint.Touched)
+			w.observe(first, settle.Locked)
+			w.observe(second, settle.Locked)
+			w.observe(checkpoint.Row{RowID: 3}, settle.Touched)
 			time.Sleep(time.Second)
 		}
 
@@ -24,19 +25,19 @@ func TestLockWatch(t *testing.T) {
 			t.Fatalf("got %+v, want the first row for a minute", got)
 		}
 
-		w.observe(first, checkpoint.Touched)
+		w.observe(first, settle.Touched)
 		if w.Current() != nil {
 			t.Error("a settled row is reported")
 		}
 
-		w.observe(second, checkpoint.Locked)
+		w.observe(second, settle.Locked)
 		time.Sleep(lockExpiry)
 		if w.Current() != nil {
 			t.Error("a row that another leader may have settled is reported")
 		}
 
-		w.observe(first, checkpoint.Invisible)
-		w.observe(second, checkpoint.Locked)
+		w.observe(first, settle.Invisible)
+		w.observe(second, settle.Locked)
 		if w.Current() != nil {
 			t.Error("a row that waits for a commit is reported")
 		}

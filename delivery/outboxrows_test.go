@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"walrelay/checkpoint"
+	"walrelay/postgres/settle"
 )
 
 var errInvalidRecord = errors.New("invalid record")
@@ -13,7 +14,7 @@ func openResendingBatch(t *testing.T, rows int) *Batch {
 	t.Helper()
 	b := &Batch{rows: make([]row, rows)}
 	err := b.open(&Shared{
-		DeadLetters: &DeadLetters{Buffer: checkpoint.NewDeadLetterBuffer(true)},
+		DeadLetters: &DeadLetters{Buffer: settle.NewDeadLetterBuffer(true)},
 		Isolation:   &Isolation{IsRejection: func(err error) bool { return errors.Is(err, errInvalidRecord) }},
 	})
 	if err != nil {

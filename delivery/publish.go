@@ -9,6 +9,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/statement"
 	"walrelay/postgres/table"
 )
@@ -40,7 +41,7 @@ type BatchPublisher struct {
 	AlsoListed []checkpoint.Pending // unsettled rows of other publishers, which Record must keep
 
 	InheritedIDs bool // Unsettled has rows of an earlier session that only a reusable id identifies
-	outcomes     []checkpoint.Outcome
+	outcomes     []settle.Outcome
 	retryAt      time.Time // next attempt to settle the unsettled rows
 	backoff      time.Duration
 	began        time.Time

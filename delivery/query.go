@@ -15,6 +15,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/statement"
 	"walrelay/postgres/table"
 )
@@ -23,7 +24,7 @@ import (
 type Query struct {
 	Tag   string // names the query in its comment; "poll" if empty
 	Table outbox.Table
-	Keys  checkpoint.Identity
+	Keys  settle.Keys
 	Order []string // ORDER BY expressions
 	Where string   // condition; may use $5, the filter of Read
 
@@ -182,7 +183,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	began := time.Now()
 	columns := len(r.decoder.Columns())
 
-	ids, secondaries := checkpoint.KeyStrings(r.Unsettled)
+	ids, secondaries := settle.KeyStrings(r.Unsettled)
 	args := [][]byte{ArrayLiteral(ids), strconv.AppendInt(nil, int64(maxRows), 10), strconv.AppendInt(nil, limit, 10), ArrayLiteral(secondaries)}
 	if filter != nil {
 		args = append(args, filter)
@@ -293,7 +294,7 @@ func (r *BatchReader) readUnsendable(ctx context.Context, filter []byte, err err
 // readNext returns the listed expressions for the row that the next poll would read first, or nil.
 func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string) ([][]byte, error) {
 	from := r.query.forFilter(filter)
-	ids, secondaries := checkpoint.KeyStrings(r.Unsettled)
+	ids, secondaries := settle.KeyStrings(r.Unsettled)
 	args := [][]byte{ArrayLiteral(ids), ArrayLiteral(secondaries)}
 	where := strings.ReplaceAll(from.excludingSQL("$1", "$2"), "$5", "$3") + r.table.Outbox.GuardSQL("AND")
 	if filter != nil {

@@ -5,18 +5,19 @@ import (
 	"strings"
 
 	"walrelay/checkpoint"
+	"walrelay/postgres/settle"
 )
 
 // WarnIfMatchedByID logs the rows that were settled on behalf of an earlier session, if their ids
 // are reusable. PostgreSQL keeps no trace of setval or of a lost commit, so they may be new events.
-func (s *Shared) WarnIfMatchedByID(reusableIDs bool, rows []checkpoint.Pending, outcomes []checkpoint.Outcome) {
+func (s *Shared) WarnIfMatchedByID(reusableIDs bool, rows []checkpoint.Pending, outcomes []settle.Outcome) {
 	if !reusableIDs {
 		return
 	}
 
 	var ids []string
 	for i, outcome := range outcomes {
-		if outcome == checkpoint.Touched {
+		if outcome == settle.Touched {
 			ids = append(ids, rows[i].Row.ID())
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 // Bounds of the exponential backoff for settling locked rows.
@@ -23,7 +24,7 @@ const settleRows = 2000
 // Settler marks or deletes published rows, and writes dead letters. See checkpoint.Settler.
 type Settler interface {
 	Prepare(context.Context) error
-	Settle(context.Context, []checkpoint.Pending, []checkpoint.Outcome) ([]checkpoint.Outcome, error)
+	Settle(context.Context, []checkpoint.Pending, []settle.Outcome) ([]settle.Outcome, error)
 	Reset()
 }
 
@@ -51,12 +52,12 @@ func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, 
 
 		n := 0
 		for i, row := range part {
-			if outcomes[i] == checkpoint.Invisible && p.table.Guarantee.AbandonsInvisible(time.Since(p.began)) {
-				outcomes[i] = checkpoint.Removed
+			if outcomes[i] == settle.Invisible && p.table.Guarantee.AbandonsInvisible(time.Since(p.began)) {
+				outcomes[i] = settle.Removed
 			}
 
 			// With RELAY_AFTER_PUBLISH=delete, a late statement of a former leader can remove a row too.
-			deleted := outcomes[i] == checkpoint.Removed && row.XID == 0 && b != nil && p.table.Outbox.AfterPublish == checkpoint.Mark
+			deleted := outcomes[i] == settle.Removed && row.XID == 0 && b != nil && p.table.Outbox.AfterPublish == checkpoint.Mark
 			if deleted && p.table.OnPolledRowDeleted != nil {
 				p.table.OnPolledRowDeleted()
 			}

@@ -6,14 +6,14 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 // renameAdvice returns the way to publish a streamed row that cannot be identified because it lacks a column, or "" for
 // another error. The dead-letter table still has the former names of the columns that identify rows.
-func renameAdvice(err error, letters checkpoint.DeadLetterColumns) string {
+func renameAdvice(err error, letters settle.DeadLetterColumns) string {
 	shape, ok := errors.AsType[*decoder.ShapeError](err)
 	if !ok || !shape.Missing {
 		return ""

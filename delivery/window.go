@@ -7,6 +7,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
+	"walrelay/postgres/settle"
 )
 
 // Window holds the rows in flight of one streaming session or one polled batch.
@@ -253,17 +254,17 @@ func (w *Window) Failure() error {
 // HandleOutcome reports whether a row is settled; if not, the caller retries it. existed means that
 // the row existed while this relay was the leader. If such a row is gone, the application deleted
 // it, not another relay.
-func (s *Shared) HandleOutcome(p checkpoint.Pending, outcome checkpoint.Outcome, existed bool) (bool, error) {
+func (s *Shared) HandleOutcome(p checkpoint.Pending, outcome settle.Outcome, existed bool) (bool, error) {
 	s.Locks.observe(p.Row, outcome)
 	switch outcome {
-	case checkpoint.Locked, checkpoint.Invisible:
+	case settle.Locked, settle.Invisible:
 		return false, nil
-	case checkpoint.RowGone:
+	case settle.RowGone:
 		if p.XID != 0 {
 			return false, s.DeadLetters.RowGoneError(p.Row)
 		}
 		s.removed(p.Row) // a polled row that is deleted counts as discarded
-	case checkpoint.Removed:
+	case settle.Removed:
 		if existed {
 			s.removed(p.Row)
 		}

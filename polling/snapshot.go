@@ -10,6 +10,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
@@ -32,7 +33,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 		return fmt.Errorf("initial snapshot: %w", err)
 	}
 
-	settler := &snapshotSettler{checkpoint.NewSettler(conn, s.configuredOutbox().SettleTarget(info), s.Shared.DeadLetters.Buffer), conn, chunk}
+	settler := &snapshotSettler{settle.NewSettler(conn, s.configuredOutbox().SettleTarget(info), s.Shared.DeadLetters.Buffer), conn, chunk}
 	q, rows := s.rowsByID(info)
 	p, err := delivery.NewBatchPublisher(stopCtx, locked, q, settler, rows, &s.record)
 	if err != nil {
@@ -80,7 +81,7 @@ func (s *Source) snapshotBatch(stopCtx, abortCtx context.Context, p *delivery.Ba
 // snapshotSettler also removes settled rows from the stored list of remaining ids. It does both in
 // one transaction, so that a crash leaves no row both on that list and dead-lettered.
 type snapshotSettler struct {
-	*checkpoint.Settler
+	*settle.Settler
 	conn  *pgx.Conn
 	chunk *state.SnapshotChunk
 }
@@ -91,7 +92,7 @@ const txAborted = 'E'
 // errLockTimeout rolls back a transaction that a lock timeout has aborted, which the Settler reports only as locked rows.
 var errLockTimeout = errors.New("the dead-letter table is locked")
 
-func (s *snapshotSettler) Settle(ctx context.Context, rows []checkpoint.Pending, outcomes []checkpoint.Outcome) ([]checkpoint.Outcome, error) {
+func (s *snapshotSettler) Settle(ctx context.Context, rows []checkpoint.Pending, outcomes []settle.Outcome) ([]settle.Outcome, error) {
 	err := pgx.BeginFunc(ctx, s.conn, func(pgx.Tx) (err error) {
 		outcomes, err = s.Settler.Settle(ctx, rows, outcomes)
 		if err != nil {
@@ -103,7 +104,7 @@ func (s *snapshotSettler) Settle(ctx context.Context, rows []checkpoint.Pending,
 
 		var settled []checkpoint.Pending
 		for i, outcome := range outcomes {
-			if outcome != checkpoint.Locked {
+			if outcome != settle.Locked {
 				settled = append(settled, rows[i])
 			}
 		}
@@ -114,7 +115,7 @@ func (s *snapshotSettler) Settle(ctx context.Context, rows []checkpoint.Pending,
 	}
 
 	for i := range outcomes { // the list still has all of them
-		outcomes[i] = checkpoint.Locked
+		outcomes[i] = settle.Locked
 	}
 	return outcomes, nil
 }

@@ -10,13 +10,14 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
 // uniqueGuard halts the relay at pending rows that have the same keys, in a table that does not prevent that. It checks a batch
 // before it is published. A row that commits after that check fails the statement that would settle it unpublished.
 type uniqueGuard struct {
-	*checkpoint.Settler
+	*settle.Settler
 	outbox *table.Outbox
 	conn   *pgx.Conn
 	info   table.Info
@@ -26,7 +27,7 @@ type uniqueGuard struct {
 func (s *Source) newSettler(conn *pgx.Conn, info table.Info) (delivery.Settler, func(context.Context, *delivery.Batch) error) {
 	target := s.markingOutbox().SettleTarget(info)
 	target.RequireUnique = !info.HasUniqueKeys()
-	settler := checkpoint.NewSettler(conn, target, s.Shared.DeadLetters.Buffer)
+	settler := settle.NewSettler(conn, target, s.Shared.DeadLetters.Buffer)
 	if !target.RequireUnique {
 		return settler, nil
 	}
@@ -45,7 +46,7 @@ func (g uniqueGuard) check(ctx context.Context, b *delivery.Batch) error {
 	return g.outbox.CheckRowsUnique(ctx, g.conn, g.info, rows)
 }
 
-func (g uniqueGuard) Settle(ctx context.Context, rows []checkpoint.Pending, outcomes []checkpoint.Outcome) ([]checkpoint.Outcome, error) {
+func (g uniqueGuard) Settle(ctx context.Context, rows []checkpoint.Pending, outcomes []settle.Outcome) ([]settle.Outcome, error) {
 	outcomes, err := g.Settler.Settle(ctx, rows, outcomes)
 	if postgres.HasCode(err, pgerrcode.CardinalityViolation) {
 		err = cmp.Or(g.outbox.CheckRowsUnique(ctx, g.conn, g.info, rows), err)

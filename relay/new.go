@@ -8,13 +8,13 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/internal/logonce"
 	"walrelay/internal/panics"
 	"walrelay/polling"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/setup"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
@@ -152,9 +152,9 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 		src.active.Store(&activeMode{mode: Polling})
 	}
 
-	var buffer *checkpoint.DeadLetterBuffer // nil: the relay halts at a poison row
+	var buffer *settle.DeadLetterBuffer // nil: the relay halts at a poison row
 	if o.Relay.UsesDeadLetters() && !o.Fleeting {
-		buffer = checkpoint.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
+		buffer = settle.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
 	}
 
 	src.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, pub.router)

@@ -8,6 +8,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres/settle"
 )
 
 // streamedRow is the content of one Insert message.
@@ -31,7 +32,7 @@ type facts struct {
 	discarded bool // an operator has discarded it by marking its row
 	deletes   bool // settling it would delete it
 
-	blocked checkpoint.DeadLetterReason // why it must wait in the dead-letter table, or empty
+	blocked settle.DeadLetterReason // why it must wait in the dead-letter table, or empty
 }
 
 // decision is what the stream does with a row.

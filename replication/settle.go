@@ -13,6 +13,7 @@ import (
 	"walrelay/delivery"
 	"walrelay/internal/panics"
 	"walrelay/internal/timing"
+	"walrelay/postgres/settle"
 	"walrelay/replication/slotlifecycle"
 )
 
@@ -97,7 +98,7 @@ func (st *settling) settleLoop(ctx context.Context) error {
 	defer st.distance.close()
 
 	pass := &settlePass{
-		settler: checkpoint.NewSettler(st.sql, st.outbox.SettleTarget(st.info), st.shared.DeadLetters.Buffer),
+		settler: settle.NewSettler(st.sql, st.outbox.SettleTarget(st.info), st.shared.DeadLetters.Buffer),
 		work:    st.tracker.NewWaiter(),
 		backoff: retryMin,
 	}
@@ -128,11 +129,11 @@ func (st *settling) settleLoop(ctx context.Context) error {
 // settlePass goes through the tracker's unsettled rows in batches, so that locked rows do not hold up those after
 // them. It begins again after each wait.
 type settlePass struct {
-	settler *checkpoint.Settler
+	settler *settle.Settler
 	work    *checkpoint.Waiter
 
 	batch    []checkpoint.Pending
-	outcomes []checkpoint.Outcome // of batch
+	outcomes []settle.Outcome // of batch
 
 	after    uint64        // the last token that this pass has visited
 	leftRows bool          // it could not settle some rows

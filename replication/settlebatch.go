@@ -8,6 +8,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 // settleBatch marks or deletes the rows of a batch, and writes its dead letters. The order of its steps matters:
@@ -86,26 +87,26 @@ func (st *settling) changeRows(ctx context.Context, pass *settlePass) error {
 	if err != nil {
 		return fmt.Errorf("mark or delete %d published rows: %w", len(pass.batch), err)
 	}
-	if slices.Contains(pass.outcomes, checkpoint.Removed) { // a missing row may mean that the id sequence was restarted
+	if slices.Contains(pass.outcomes, settle.Removed) { // a missing row may mean that the id sequence was restarted
 		return st.ids.observe(ctx, st.sql)
 	}
 	return nil
 }
 
 // needsNoChange is the outcome for a row that counts as settled, although no statement has changed it.
-const needsNoChange = checkpoint.Marked
+const needsNoChange = settle.Marked
 
 // abandonInvisible counts as settled the inherited rows whose commits PostgreSQL may have lost, and
 // reports whether there were any. settleList could not tell them from locked rows, if the table or
 // an earlier row of their key was locked or not visible.
-func (st *settling) abandonInvisible(pending []checkpoint.Pending, outcomes []checkpoint.Outcome) (abandoned bool) {
+func (st *settling) abandonInvisible(pending []checkpoint.Pending, outcomes []settle.Outcome) (abandoned bool) {
 	if st.resume.awaitsCommits {
 		return false
 	}
 
 	inherited := uint64(len(st.resume.record.Unsettled)) // they have the first tokens
 	for i := 0; i < len(pending) && pending[i].Token <= inherited; i++ {
-		if outcomes[i] == checkpoint.Invisible {
+		if outcomes[i] == settle.Invisible {
 			outcomes[i] = needsNoChange
 			abandoned = true
 		}
@@ -114,15 +115,15 @@ func (st *settling) abandonInvisible(pending []checkpoint.Pending, outcomes []ch
 }
 
 // applyOutcomes passes the outcomes to the tracker and returns the number of settled rows.
-func (st *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []checkpoint.Outcome) (settled int, err error) {
+func (st *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []settle.Outcome) (settled int, err error) {
 	firstLive := st.firstLive.Load()
 	deleted := false
 	for i, p := range pending {
-		if outcomes[i] == checkpoint.RowGone && !st.mayHaltAt(p) {
+		if outcomes[i] == settle.RowGone && !st.mayHaltAt(p) {
 			continue
 		}
 		live := firstLive != 0 && p.Token >= firstLive
-		if outcomes[i] == checkpoint.Removed && st.blamesApplication(live) {
+		if outcomes[i] == settle.Removed && st.blamesApplication(live) {
 			deleted = true
 			st.shared.WarnOfRemoved(p.Row) // HandleOutcome omits a row that predates the session
 		}

@@ -9,6 +9,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres/settle"
 )
 
 const windowBytes = 2 << 20
@@ -20,8 +21,8 @@ func (idlePublisher) FreeBytes() int64 { return windowBytes }
 
 // Dead letters that are buffered in memory count towards the byte limit of the window.
 func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
-	buffer := checkpoint.NewDeadLetterBuffer(true)
-	buffer.Begin(checkpoint.DeadLetterColumns{}, checkpoint.BlockedKeys{}, nil)
+	buffer := settle.NewDeadLetterBuffer(true)
+	buffer.Begin(settle.DeadLetterColumns{}, settle.BlockedKeys{}, nil)
 	buffer.SetRowEncoder(func() []byte { return make([]byte, windowBytes) })
 
 	x := &session{
@@ -34,7 +35,7 @@ func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
 		t.Error("hasRoom = false with an empty window")
 	}
 
-	buffer.Add(checkpoint.Row{RowID: 1}, nil, outbox.Position{LSN: 1}, checkpoint.DeadLetter{Reason: checkpoint.Paused})
+	buffer.Add(checkpoint.Row{RowID: 1}, nil, outbox.Position{LSN: 1}, settle.DeadLetter{Reason: settle.Paused})
 	if x.hasRoom() {
 		t.Errorf("hasRoom = true with %d bytes of buffered dead letters", buffer.Bytes())
 	}

@@ -14,6 +14,7 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/deadletter/writesql"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
@@ -46,7 +47,7 @@ func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info t
 	}
 
 	// The buffer is enabled early, so that a rejected retry does not halt the relay.
-	rt.shared.DeadLetters.Load(table.Writes, checkpoint.BlockedKeys{}, delivery.Known{KeyFormat: table.KeyFormat})
+	rt.shared.DeadLetters.Load(table.Writes, settle.BlockedKeys{}, delivery.Known{KeyFormat: table.KeyFormat})
 
 	if !table.HasRows {
 		rt.shared.DeadLetters.SetRows(0)
@@ -104,7 +105,7 @@ func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *delivery.LockedC
 	}
 	known.Omitted = []deadletter.Omitted{completed, unblocking}
 
-	var keys checkpoint.BlockedKeys
+	var keys settle.BlockedKeys
 	if letters.Buffer.BlocksKeys() {
 		var unknown int
 		keys, unknown, err = store.BlockedKeys(ctx, locked.Conn, table, survey, letters.Diversion.Topics(), letters.KeyLimit)

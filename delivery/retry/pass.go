@@ -12,13 +12,14 @@ import (
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
 // retryPass publishes the dead letters that are no longer blocked, oldest first. It is the row
 // handler and the settler of its publisher.
 type retryPass struct {
-	*checkpoint.Settler
+	*settle.Settler
 	publisher *delivery.BatchPublisher
 	retrier   *Retrier
 	info      table.Info
@@ -28,7 +29,7 @@ type retryPass struct {
 
 	// The current batch's failures, and the keys that they block. In later batches the query excludes those keys.
 	failed  []deadletter.Failure
-	blocked checkpoint.BlockedKeys
+	blocked settle.BlockedKeys
 }
 
 // selectPublishable selects the dead letters that are ready to be published.
@@ -53,7 +54,7 @@ func (rt *Retrier) newRetryPass(ctx context.Context, conn *delivery.LockedConn, 
 }
 
 func (r *retryPass) Begin(b *delivery.Batch) {
-	r.blocked = checkpoint.BlockedKeys{}
+	r.blocked = settle.BlockedKeys{}
 	withdraw := func(ev *outbox.Event, row checkpoint.Row, token uint64, why error) delivery.Follows {
 		_ = r.Reject(b, ev, row, token, why) // always nil
 		return func(later *outbox.Event, _ uint64) bool { return !r.Admit(b, later, checkpoint.Row{}) }
@@ -90,7 +91,7 @@ func (r *retryPass) Reject(b *delivery.Batch, ev *outbox.Event, row checkpoint.R
 // Settle marks dead letters as published. An outbox row is still pending if it was locked when it
 // was dead-lettered. With adoptsRows, which exactly-once needs, the next publisher inherits such
 // rows and settles them without publishing them again.
-func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, outcomes []checkpoint.Outcome) ([]checkpoint.Outcome, error) {
+func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, outcomes []settle.Outcome) ([]settle.Outcome, error) {
 	outcomes, err := r.Settler.Settle(ctx, letters, outcomes)
 	if err != nil {
 		return outcomes, err
@@ -114,7 +115,7 @@ func (r *retryPass) pendingOutboxRows(ctx context.Context, letters []checkpoint.
 
 	// Skip dead letters from before a sequence restart: their row ids may now belong to new events.
 	letters = slices.DeleteFunc(slices.Clone(letters), func(p checkpoint.Pending) bool { return p.Row.Generation() != generation })
-	ids, events := checkpoint.KeyStrings(letters)
+	ids, events := settle.KeyStrings(letters)
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -159,7 +160,7 @@ func (r *retryPass) recordFailures(ctx context.Context) error {
 	poison := 0
 	for i, f := range r.failed {
 		rt.shared.DeadLetters.Buffer.MarkRejected(f.Row, nil)
-		if f.Cause.Reason == checkpoint.Poison {
+		if f.Cause.Reason == settle.Poison {
 			last = &r.failed[i]
 			poison++
 		}

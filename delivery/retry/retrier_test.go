@@ -6,16 +6,16 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
 // newRetrier returns a Retrier with batches of 10 rows and no source.
 func newRetrier(logTo io.Writer, blocksKeys bool) *Retrier {
 	log := slog.New(slog.NewTextHandler(logTo, nil))
-	letters := delivery.NewDeadLetters(prometheus.NewRegistry(), log, checkpoint.NewDeadLetterBuffer(blocksKeys), byAggregate{})
+	letters := delivery.NewDeadLetters(prometheus.NewRegistry(), log, settle.NewDeadLetterBuffer(blocksKeys), byAggregate{})
 	shared := &delivery.Shared{DeadLetters: letters, Log: log, Tables: delivery.NoTables{}, Guarantee: delivery.AtLeastOnce{}}
 	return New(Options{Shared: shared, BatchRows: 10, Configured: new(table.Outbox), Marking: new(table.Outbox)})
 }

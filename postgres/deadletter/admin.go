@@ -15,29 +15,30 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
 // Entry describes an open dead letter: one that is neither published nor discarded.
 type Entry struct {
-	Sequence      int64                       `json:"letter"` // increases in the order of writing
-	EventID       string                      `json:"event_id"`
-	RowID         rowID                       `json:"row"`
-	AggregateType string                      `json:"aggregate_type"`
-	AggregateID   string                      `json:"aggregate_id"`
-	EventType     string                      `json:"event_type"`
-	Key           *string                     `json:"key"`
-	Reason        checkpoint.DeadLetterReason `json:"reason"`
-	Code          string                      `json:"code,omitempty"`
-	Error         string                      `json:"error,omitempty"`
-	Topic         string                      `json:"topic,omitempty"`
-	Position      string                      `json:"position,omitempty"`
-	Attempts      int                         `json:"attempts"`
-	CreatedAt     time.Time                   `json:"held_at"`
-	TriedAt       time.Time                   `json:"tried_at"`
-	Request       string                      `json:"request,omitempty"`     // retry or discard, until a relay applies it
-	BlockedBy     string                      `json:"behind,omitempty"`      // event id of the poison row that blocks it
-	KeyUnknown    bool                        `json:"key_unknown,omitempty"` // the key cannot be read, so the row blocks all keys of its topic
+	Sequence      int64                   `json:"letter"` // increases in the order of writing
+	EventID       string                  `json:"event_id"`
+	RowID         rowID                   `json:"row"`
+	AggregateType string                  `json:"aggregate_type"`
+	AggregateID   string                  `json:"aggregate_id"`
+	EventType     string                  `json:"event_type"`
+	Key           *string                 `json:"key"`
+	Reason        settle.DeadLetterReason `json:"reason"`
+	Code          string                  `json:"code,omitempty"`
+	Error         string                  `json:"error,omitempty"`
+	Topic         string                  `json:"topic,omitempty"`
+	Position      string                  `json:"position,omitempty"`
+	Attempts      int                     `json:"attempts"`
+	CreatedAt     time.Time               `json:"held_at"`
+	TriedAt       time.Time               `json:"tried_at"`
+	Request       string                  `json:"request,omitempty"`     // retry or discard, until a relay applies it
+	BlockedBy     string                  `json:"behind,omitempty"`      // event id of the poison row that blocks it
+	KeyUnknown    bool                    `json:"key_unknown,omitempty"` // the key cannot be read, so the row blocks all keys of its topic
 }
 
 // rowID is a row id in PostgreSQL's text format. Integer ids are encoded as JSON numbers.

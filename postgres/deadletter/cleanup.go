@@ -10,6 +10,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
@@ -93,7 +94,7 @@ func (st Store) MarkDiscardedRows(ctx context.Context, conn *pgx.Conn, info tabl
 func (st Store) changeDiscardedSQL(info table.Info, schema Schema, change string) string {
 	ours := info.Model.Keys
 	theirs := schema.Keys
-	same := func(row, letter checkpoint.Key) string {
+	same := func(row, letter settle.Key) string {
 		return row.Operators.Equal("o."+postgres.Ident(row.Name), "l."+postgres.Ident(letter.Name))
 	}
 

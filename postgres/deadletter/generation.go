@@ -11,6 +11,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/outbox"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
@@ -32,7 +33,7 @@ func generationSQL(alias, absent string) string {
 }
 
 // trackGenerations adds the generation to the columns that are written and read.
-func (s *Schema) trackGenerations(target checkpoint.Subject) {
+func (s *Schema) trackGenerations(target settle.Target) {
 	w := &s.Writes
 	rest := &w.Values[slices.Index(w.Names, "letter_rest")]
 	*rest = fmt.Sprintf("(coalesce(%s::jsonb, '{}') || jsonb_build_object('id_generation', (%s)::text))::json", *rest, target.DeadLetterGenerationSQL())

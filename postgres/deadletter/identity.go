@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/checkpoint"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 // A dead letter is found by the values that identify its outbox row, in the outbox's types. If a migration has changed such a type,
@@ -20,14 +20,14 @@ import (
 
 // keyColumn is a column that identifies rows, in both tables.
 type keyColumn struct {
-	checkpoint.Key
+	settle.Key
 	outbox, letter attribute
 	field          string
 }
 
 func (s *Schema) keyColumns() (columns []keyColumn) {
 	keys := s.info.Model.Keys
-	for _, key := range slices.Compact([]checkpoint.Key{keys.ID, keys.Witness}) {
+	for _, key := range slices.Compact([]settle.Key{keys.ID, keys.Witness}) {
 		a, _ := s.outboxColumn(key.Name)
 		columns = append(columns, keyColumn{Key: key, outbox: a, letter: s.pairs[key.Name], field: s.fieldOf(key.Name)})
 	}

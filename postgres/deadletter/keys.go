@@ -7,9 +7,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/size"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 // KeyLimit is the number of blocked keys with which a session can start.
@@ -50,7 +50,7 @@ func KeyAdvice(keys int) string {
 // position is zero if one of them was polled. It omits the keys of paused and diverted topics, and those that
 // a dead letter with an unknown key blocks anyway. unknown is the number of topics that have one.
 func (st Store) BlockedKeys(ctx context.Context, conn *pgx.Conn, schema Schema, s Survey, diverted []string,
-	limit KeyLimit) (keys checkpoint.BlockedKeys, unknown int, err error) {
+	limit KeyLimit) (keys settle.BlockedKeys, unknown int, err error) {
 	name := st.outbox.Table.DeadLetters()
 	blocks := "letter_done_at IS NULL AND (letter_topic IS NULL OR (letter_reason <> 'paused' AND letter_topic <> ALL($3::text[]))) " +
 		"AND (letter_key IS NOT NULL OR " + schema.keyUnknownSQL("e") + ")"

@@ -10,9 +10,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
@@ -157,7 +157,7 @@ func (st Store) sameRow(table *Schema, info table.Info) (string, error) {
 // sameRowAs is sameRow for a dead letter with another alias.
 func (st Store) sameRowAs(table *Schema, info table.Info, alias string) (string, error) {
 	var equal []string
-	for _, key := range slices.Compact([]checkpoint.Key{info.Model.Keys.ID, info.Model.Keys.Witness}) {
+	for _, key := range slices.Compact([]settle.Key{info.Model.Keys.ID, info.Model.Keys.Witness}) {
 		if column, paired := table.pairs[key.Name]; paired {
 			equal = append(equal, key.Operators.Equal(alias+"."+postgres.Ident(column.Name), "t."+postgres.Ident(key.Name)))
 		}

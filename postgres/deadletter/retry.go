@@ -11,6 +11,7 @@ import (
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter/writesql"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
@@ -29,7 +30,7 @@ func (st Store) MarkPublished(ctx context.Context, conn *pgx.Conn, info table.In
 		return nil
 	}
 
-	ids, events := checkpoint.KeyStrings(published)
+	ids, events := settle.KeyStrings(published)
 	open := opaqueSQL("l.letter_done_at IS NULL") + st.outbox.GuardSQL("AND")
 	if schema.tracksGenerations() { // the rows of a checkpoint record's list share their generation
 		generation := published[0].Row.Generation()
@@ -115,13 +116,13 @@ func (st Store) Postpone(ctx context.Context, conn *pgx.Conn, schema Schema, s S
 const OrderColumn = "letter"
 
 // NewSettler returns a settler that marks dead letters as published.
-func (st Store) NewSettler(conn *pgx.Conn, info table.Info, schema Schema) *checkpoint.Settler {
-	target := checkpoint.TimestampTarget(st.outbox.Table.DeadLetters(), outbox.Columns{PublishedAt: "letter_done_at"}, checkpoint.Mark)
+func (st Store) NewSettler(conn *pgx.Conn, info table.Info, schema Schema) *settle.Settler {
+	target := settle.TimestampTarget(st.outbox.Table.DeadLetters(), outbox.Columns{PublishedAt: "letter_done_at"}, checkpoint.Mark)
 	target.Keys = schema.Keys
 	target.Policies = info.RowSecurity
 	target.Mark = st.publishedSQL()
 	target.Guard = st.outbox.GuardSQL("AND")
-	return checkpoint.NewSettler(conn, target, nil)
+	return settle.NewSettler(conn, target, nil)
 }
 
 // publishedSQL returns the assignment that marks a dead letter as published. With keep, its commit
@@ -137,7 +138,7 @@ func (st Store) publishedSQL() string {
 // Failure is a dead letter whose retry has failed.
 type Failure struct {
 	Row   checkpoint.Row
-	Cause checkpoint.DeadLetter
+	Cause settle.DeadLetter
 	Err   error
 }
 

@@ -8,6 +8,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 )
 
 func TestResultsOfRetries(t *testing.T) {
@@ -21,7 +22,7 @@ func TestResultsOfRetries(t *testing.T) {
 	})
 
 	t.Run("failed", func(t *testing.T) {
-		cause := checkpoint.DeadLetter{Reason: checkpoint.Poison, Topic: "t"}
+		cause := settle.DeadLetter{Reason: settle.Poison, Topic: "t"}
 		var failed []deadletter.Failure
 		for _, row := range []checkpoint.Row{rowOf(1, 1), rowOf(2, 2), rowOf(3, 3), rowOf(4, 99), rowOf(99, 5), {Text: "6\x00"}, rowOf(7, 7)} {
 			failed = append(failed, deadletter.Failure{Row: row, Cause: cause})

@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
@@ -22,11 +22,11 @@ type attribute = table.Attribute
 // Schema describes a dead-letter table and how its columns correspond to those of the outbox.
 type Schema struct {
 	OID            uint32
-	Keys           checkpoint.Identity          // the row identity, with dead-letter column names
-	Columns        []decoder.Column             // the event's columns, with outbox column names
-	DecoderOptions decoder.More                 // options for decoding Columns
-	Writes         checkpoint.DeadLetterColumns // how to copy an outbox row
-	HasRows        bool                         // the table is not empty; published and discarded rows count
+	Keys           settle.Keys              // the row identity, with dead-letter column names
+	Columns        []decoder.Column         // the event's columns, with outbox column names
+	DecoderOptions decoder.More             // options for decoding Columns
+	Writes         settle.DeadLetterColumns // how to copy an outbox row
+	HasRows        bool                     // the table is not empty; published and discarded rows count
 	KeyFormat      KeyFormat
 
 	store      Store
@@ -99,7 +99,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 		return schema, why, nil
 	}
 
-	for _, key := range []checkpoint.Key{info.Model.Keys.ID, info.Model.Keys.Witness} {
+	for _, key := range []settle.Key{info.Model.Keys.ID, info.Model.Keys.Witness} {
 		if _, paired := schema.pairs[key.Name]; !paired {
 			why = fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, "+
 				"then drop it and run %s", name, key.Name, st.outbox.Command("migrate up"))

@@ -9,6 +9,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/shard"
 	"walrelay/postgres/table"
 	"walrelay/test/storetest"
@@ -88,7 +89,7 @@ func (r *rig) statements(ctx context.Context) map[string]scoped {
 			return false, err
 		}},
 		"RecordFailures": {letter: retry, allShards: true, run: func(st store, _ survey) (bool, error) {
-			return false, st.RecordFailures(ctx, r.Conn, r.schema, []deadletter.Failure{{Row: rowOf(1, 1), Cause: checkpoint.DeadLetter{Reason: checkpoint.Poison}}})
+			return false, st.RecordFailures(ctx, r.Conn, r.schema, []deadletter.Failure{{Row: rowOf(1, 1), Cause: settle.DeadLetter{Reason: settle.Poison}}})
 		}},
 		"UpdateRoutes": {letter: behind, allShards: true, run: func(st store, _ survey) (bool, error) {
 			return false, st.UpdateRoutes(ctx, r.Conn, r.schema, []deadletter.Route{{Letter: 1}})

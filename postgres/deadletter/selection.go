@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"walrelay/checkpoint"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 // Selection is the dead letters that have matched a filter. It holds only their numbers, so a command needs little
@@ -21,9 +21,9 @@ type Selection struct {
 
 // Group counts the selected rows with one reason and topic.
 type Group struct {
-	Reason checkpoint.DeadLetterReason `json:"reason"`
-	Topic  string                      `json:"topic,omitempty"`
-	Rows   int                         `json:"rows"`
+	Reason settle.DeadLetterReason `json:"reason"`
+	Topic  string                  `json:"topic,omitempty"`
+	Rows   int                     `json:"rows"`
 }
 
 // Groups returns the groups of the selection, largest first.
@@ -67,7 +67,7 @@ func (a *Admin) selectWhere(ctx context.Context, f Filter, where string, args []
 
 		s.add(number)
 		s.groups[group]++
-		if group.Reason == checkpoint.Poison {
+		if group.Reason == settle.Poison {
 			s.poison.add(number)
 		}
 		return nil
@@ -108,7 +108,7 @@ func (a *Admin) BlockedBy(ctx context.Context, s Selection) (Numbers, error) {
 func (a *Admin) CountBlockedBy(ctx context.Context, l Entry) (int, error) {
 	s := Selection{filter: Filter{Sequences: []int64{l.Sequence}}}
 	s.add(l.Sequence)
-	if l.Reason == checkpoint.Poison {
+	if l.Reason == settle.Poison {
 		s.poison.add(l.Sequence)
 	}
 

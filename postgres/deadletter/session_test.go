@@ -14,6 +14,7 @@ import (
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/state"
 )
 
@@ -23,7 +24,7 @@ func at(lsn pglogrepl.LSN) outbox.Position { return outbox.Position{Timeline: 1,
 
 func positioned(p outbox.Position) string { return fmt.Sprintf("letter_position = '%v'", p) }
 
-func (r *rig) blockedKeys(t *testing.T) (keys checkpoint.BlockedKeys, unknown int) {
+func (r *rig) blockedKeys(t *testing.T) (keys settle.BlockedKeys, unknown int) {
 	t.Helper()
 	keys, unknown, err := r.store.BlockedKeys(t.Context(), r.Conn, r.schema, r.survey(t), []string{"diverted"}, 100)
 	must(t, err)

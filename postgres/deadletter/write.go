@@ -7,10 +7,10 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 // A dead letter stores each value of its row in the corresponding column. If the outbox has gained a
@@ -119,7 +119,7 @@ func (o *jsonObject) sql() string {
 
 // writeColumns returns the SQL that copies outbox row w.o. If an older table lacks letter_rest, values
 // without a compatible column use PostgreSQL's assignment cast or are omitted.
-func (s *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.DeadLetterColumns) {
+func (s *Schema) writeColumns(table outbox.Table, messages bool) (w settle.DeadLetterColumns) {
 	w.ID = s.pairs[s.names.ID].Name
 	w.EventID = cmp.Or(s.pairs[s.names.EventID].Name, s.pairs[s.names.ID].Name)
 

@@ -12,6 +12,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
 
@@ -116,7 +117,7 @@ func (t Table) NextSnapshotChunk(ctx context.Context, conn *pgx.Conn, info table
 
 // Remove records that the rows are published or dead-lettered. It ignores rows of other chunks.
 func (c *SnapshotChunk) Remove(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
-	ids, _ := checkpoint.KeyStrings(rows)
+	ids, _ := settle.KeyStrings(rows)
 	return c.update(ctx, conn,
 		fmt.Sprintf("(SELECT array_agg(id)::text FROM (SELECT unnest(snapshot::%[1]s) EXCEPT SELECT unnest($3::text[]::%[1]s)) r (id))", c.idType), ids)
 }
@@ -124,7 +125,7 @@ func (c *SnapshotChunk) Remove(ctx context.Context, conn *pgx.Conn, rows []check
 // RemoveInherited is Remove for rows that an earlier session has published. It also compares their secondary
 // keys, because a failover may have given their ids to other rows since.
 func (c *SnapshotChunk) RemoveInherited(ctx context.Context, conn *pgx.Conn, info table.Info, rows []checkpoint.Pending) error {
-	ids, secondaries := checkpoint.KeyStrings(rows)
+	ids, secondaries := settle.KeyStrings(rows)
 	same := fmt.Sprintf("SELECT w.id FROM %s w (id, event_id) JOIN %s l ON %s",
 		info.Model.Keys.Unnest("$3", "$4"), c.table.outbox.Table.SQL(), info.Model.Keys.JoinSQL("l"))
 	return c.update(ctx, conn, fmt.Sprintf("(SELECT array_agg(id)::text FROM (SELECT unnest(snapshot::%s) EXCEPT %s) r (id))", c.idType, same), ids, secondaries)

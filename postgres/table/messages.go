@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 const (
@@ -108,7 +108,7 @@ func (o *Outbox) buildsRecordFrom(info Info, column string) bool {
 }
 
 // MessageIDLimit returns how many bytes of an id the key column can hold, or 0 unless it has a uuid or text type.
-func MessageIDLimit(key checkpoint.Key) (limit int) {
+func MessageIDLimit(key settle.Key) (limit int) {
 	name, length, _ := strings.Cut(key.Type, "(")
 	if name != "uuid" && name != "text" && name != "character varying" && name != "character" {
 		return 0

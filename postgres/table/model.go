@@ -9,18 +9,18 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/rowstatus"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/catalog"
 	"walrelay/postgres/searchpath"
+	"walrelay/postgres/settle"
 )
 
 // Model describes how rows are identified, ordered, recognised as pending and marked.
 type Model struct {
-	Keys           checkpoint.Identity
+	Keys           settle.Keys
 	Order          []string // polling sort keys, as SQL expressions over the alias l
 	DecoderOptions decoder.More
 
@@ -73,8 +73,8 @@ func (m Model) PendingSQL(row string) string {
 }
 
 // SettleTarget describes the table for a checkpoint.Settler.
-func (o *Outbox) SettleTarget(info Info) checkpoint.Subject {
-	return checkpoint.Subject{Table: o.Table, Keys: info.Model.Keys, After: o.AfterPublish, Mark: info.MarkSQL(), Guard: o.GuardSQL("AND"),
+func (o *Outbox) SettleTarget(info Info) settle.Target {
+	return settle.Target{Table: o.Table, Keys: info.Model.Keys, After: o.AfterPublish, Mark: info.MarkSQL(), Guard: o.GuardSQL("AND"),
 		Policies: info.RowSecurity, Generation: info.IDGeneration.SQL, Open: info.Model.PendingSQL, ByID: slices.Contains(info.indexed, info.Model.Keys.ID.Name)}
 }
 
@@ -195,7 +195,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 	m.Order = m.orderBy("l." + postgres.Ident(o.Columns.ID))
 
 	if compact && len(m.pending)+len(published) == 0 {
-		m.Keys = checkpoint.Identity{ID: checkpoint.Key{Name: o.Columns.ID, Type: "bigint"}, Witness: checkpoint.Key{Name: o.Columns.EventID, Type: "uuid"}}
+		m.Keys = settle.Keys{ID: settle.Key{Name: o.Columns.ID, Type: "bigint"}, Witness: settle.Key{Name: o.Columns.EventID, Type: "uuid"}}
 		return nil, nil
 	}
 
@@ -234,8 +234,8 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 	return o.readStates(ctx, conn, info, published, types)
 }
 
-func (m Model) key(column string) checkpoint.Key {
-	return checkpoint.Key{Name: column, Type: m.types[column].name, Operators: m.types[column].operators}
+func (m Model) key(column string) settle.Key {
+	return settle.Key{Name: column, Type: m.types[column].name, Operators: m.types[column].operators}
 }
 
 // columnType is a column's SQL type and nullability.
@@ -354,7 +354,7 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, pub
 }
 
 // EventKey returns the type and the operators of the event id column.
-func (m Model) EventKey(column string) checkpoint.Key {
+func (m Model) EventKey(column string) settle.Key {
 	if column == m.Keys.Witness.Name {
 		return m.Keys.Witness
 	}

@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 )
 
 // The relay marks or deletes every pending row that has the keys of a published one. If two rows shared them, the second
@@ -166,7 +167,7 @@ func (o *Outbox) sharedIDError(info Info, id string) *SharedIDError {
 
 // CheckRowsUnique returns a *SharedIDError if the keys of one of the rows match several pending rows, whether or not those are locked.
 func (o *Outbox) CheckRowsUnique(ctx context.Context, conn *pgx.Conn, info Info, rows []checkpoint.Pending) error {
-	ids, secondaries := checkpoint.KeyStrings(slices.DeleteFunc(slices.Clone(rows), func(p checkpoint.Pending) bool { return !p.Row.IsComplete() }))
+	ids, secondaries := settle.KeyStrings(slices.DeleteFunc(slices.Clone(rows), func(p checkpoint.Pending) bool { return !p.Row.IsComplete() }))
 	return o.checkUnique(ctx, conn, info, "SELECT * FROM "+info.Model.Keys.Unnest("$1", "$2"), ids, secondaries)
 }
 

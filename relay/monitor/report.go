@@ -10,10 +10,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
@@ -201,7 +201,7 @@ func (s *sample) toDo() []ToDo {
 		rows[a.Reason] += a.Rows
 	}
 
-	if poison, blocked := rows[string(checkpoint.Poison)], rows[string(checkpoint.Blocked)]; poison+blocked > 0 {
+	if poison, blocked := rows[string(settle.Poison)], rows[string(settle.Blocked)]; poison+blocked > 0 {
 		text := "1 row is dead-lettered because it cannot be published"
 		if poison != 1 {
 			text = fmt.Sprintf("%d rows are dead-lettered because they cannot be published", poison)
@@ -212,7 +212,7 @@ func (s *sample) toDo() []ToDo {
 		all = append(all, ToDo{text, "walrelay dead-letter list"})
 	}
 
-	if rows[string(checkpoint.Paused)] > 0 && len(s.Paused.Topics) == 0 {
+	if rows[string(settle.Paused)] > 0 && len(s.Paused.Topics) == 0 {
 		all = append(all, ToDo{"Rows wait in the dead-letter table until their topic is available and its earlier rows are published",
 			"walrelay dead-letter list"})
 	}
@@ -235,7 +235,7 @@ func (s *sample) lacksLeader() bool { return !s.HasLeader && s.Sharding.mismatch
 // awaitingTopic returns the number of dead letters whose topic is missing or not authorized.
 func (s *sample) awaitingTopic() (rows int64) {
 	for _, group := range s.DeadLetters {
-		if group.Reason == string(checkpoint.Poison) && group.Code == "topic" {
+		if group.Reason == string(settle.Poison) && group.Code == "topic" {
 			rows += group.Rows
 		}
 	}

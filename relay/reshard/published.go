@@ -13,6 +13,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/state"
 )
 
@@ -46,11 +47,11 @@ func (c *change) settlePublished(ctx context.Context, s oldShard) error {
 	}
 
 	c.options.Log.Info("marking or deleting rows that an old shard has published", "outbox", state.For(old).Name(), "rows", len(published))
-	settler := checkpoint.NewSettler(c.conn, old.SettleTarget(c.info), nil)
+	settler := settle.NewSettler(c.conn, old.SettleTarget(c.info), nil)
 	for rows := range slices.Chunk(published, settleBatch) {
 		err := await(ctx, "published rows to be marked or deleted (see pg_stat_activity for locks)", func(ctx context.Context) (bool, error) {
 			outcomes, err := settler.Settle(ctx, rows, nil)
-			return !slices.Contains(outcomes, checkpoint.Locked) && !slices.Contains(outcomes, checkpoint.Invisible), err
+			return !slices.Contains(outcomes, settle.Locked) && !slices.Contains(outcomes, settle.Invisible), err
 		})
 		if err != nil {
 			return err

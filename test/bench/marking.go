@@ -9,6 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/localdev/child"
+	"walrelay/postgres/settle"
 )
 
 // statementRows is the number of rows that the relay marks with one statement.
@@ -102,9 +103,9 @@ func (d *database) compareStatements(ctx context.Context) (float64, error) {
 		return 0, err
 	}
 
-	target := checkpoint.TimestampTarget(options.Table, options.Columns, checkpoint.Mark)
+	target := settle.TimestampTarget(options.Table, options.Columns, checkpoint.Mark)
 	target.ByID = true
-	settler := checkpoint.NewSettler(d.conn, target, nil)
+	settler := settle.NewSettler(d.conn, target, nil)
 	if err := settler.Prepare(ctx); err != nil {
 		return 0, err
 	}
@@ -142,7 +143,7 @@ func (d *database) orderedRows(ctx context.Context) ([]checkpoint.Pending, error
 
 	var key []byte
 	rows, _ := d.conn.Query(ctx, "SELECT id, event_id, aggregate_id FROM outbox ORDER BY id") // Scan reports the error
-	err := checkpoint.Identity{}.Scan(rows, func(row checkpoint.Row) error {
+	err := settle.Keys{}.Scan(rows, func(row checkpoint.Row) error {
 		tracker.OrderBy(key)
 		tracker.AddResolved(row)
 		return nil

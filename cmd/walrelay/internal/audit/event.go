@@ -10,11 +10,11 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/slot"
 )
 
@@ -189,10 +189,10 @@ func (f *finder) readDeadLetter(ctx context.Context) (unpublished bool, err erro
 		return true, err
 	case open == nil:
 		return false, err
-	case open.Reason == checkpoint.Poison:
+	case open.Reason == settle.Poison:
 		e.State = DeadLettered
 		e.Error = open.Error
-	case open.Reason == checkpoint.Blocked, open.BlockedBy != "":
+	case open.Reason == settle.Blocked, open.BlockedBy != "":
 		e.State = Blocked
 		e.BlockedBy = open.BlockedBy
 	default:

@@ -8,9 +8,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 )
 
 // A longer value is shortened, or it would scroll the rest of its record off the screen.
@@ -40,10 +40,10 @@ func (v *view) deadLetter(e deadletter.Entry, program string) {
 	fields := []field{{"event", printer.Escape(e.EventID) + " is a dead letter, and was not published"}}
 	discard := program + " dead-letter discard --event-id "
 	switch {
-	case e.Reason == checkpoint.Poison:
+	case e.Reason == settle.Poison:
 		fields = append(fields, field{"reason", displayed([]byte(e.Error))},
 			field{"action", "to discard it and unblock its key, run in another terminal:"}, field{"", discard + printer.ShellWord(e.EventID)})
-	case e.Reason == checkpoint.Paused:
+	case e.Reason == settle.Paused:
 		fields = append(fields, field{"reason", "it waits until the topic " + printer.Escape(e.Topic) + " is resumed or available"})
 	case e.BlockedBy == "":
 		fields = append(fields, field{"reason", "it follows earlier dead letters of its key, which are being retried or discarded"})

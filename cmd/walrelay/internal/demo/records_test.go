@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/checkpoint"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 )
 
 func TestDisplayed(t *testing.T) {
@@ -41,7 +41,7 @@ func TestUsersTextStaysText(t *testing.T) {
 	v.result(&pgconn.Result{Rows: [][][]byte{{[]byte(text)}}})
 	v.failure(text)
 
-	for _, reason := range []checkpoint.DeadLetterReason{checkpoint.Poison, checkpoint.Paused, "behind"} {
+	for _, reason := range []settle.DeadLetterReason{settle.Poison, settle.Paused, "behind"} {
 		v.deadLetter(deadletter.Entry{EventID: text, Reason: reason, Error: text, Topic: text, BlockedBy: text}, "walrelay")
 	}
 	if got := out.String(); strings.Contains(got, "\nkey forged") || strings.ContainsFunc(got, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) {

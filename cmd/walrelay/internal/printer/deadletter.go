@@ -15,9 +15,9 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/sink"
 )
 
@@ -114,7 +114,7 @@ func (t *deadLetterTable) print(w io.Writer, entries []deadletter.Entry) error {
 
 		t.writeLine(&text, lines[i])
 		t.rows++
-		if l.Reason != checkpoint.Poison {
+		if l.Reason != settle.Poison {
 			continue
 		}
 
@@ -187,7 +187,7 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, admin *dea
 	line("reason", strings.TrimSpace(string(l.Reason)+" "+l.Code))
 	line("error", l.Error)
 
-	if l.Reason == checkpoint.Poison {
+	if l.Reason == settle.Poison {
 		line("tried", fmt.Sprintf("%s, last %s UTC", Count(l.Attempts, "time"), l.TriedAt.UTC().Format(secondLayout)))
 	}
 
@@ -268,7 +268,7 @@ func waitingAdvice(program string, l deadletter.Entry) string {
 	switch {
 	case l.BlockedBy != "":
 		return "It is blocked by an earlier row that has the same key and topic, or may have them. See: " + program + " dead-letter show " + ShellWord(l.BlockedBy)
-	case l.Reason == checkpoint.Paused:
+	case l.Reason == settle.Paused:
 		return "To publish it: " + program + " resume --topic " + ShellWord(l.Topic)
 	}
 	return ""
@@ -388,8 +388,8 @@ func Groups(w io.Writer, request string, groups []deadletter.Group, blocked int)
 
 // mergeByReason returns one group for each reason, with the number of its topics in place of a name.
 func mergeByReason(groups []deadletter.Group) (merged []deadletter.Group) {
-	rows := make(map[checkpoint.DeadLetterReason]int)
-	topics := make(map[checkpoint.DeadLetterReason]int)
+	rows := make(map[settle.DeadLetterReason]int)
+	topics := make(map[settle.DeadLetterReason]int)
 	for _, g := range groups {
 		rows[g.Reason] += g.Rows
 		topics[g.Reason]++
@@ -403,7 +403,7 @@ func mergeByReason(groups []deadletter.Group) (merged []deadletter.Group) {
 
 // attempts formats the number of publish attempts. Blocked and paused rows have none.
 func attempts(l deadletter.Entry) string {
-	if l.Reason != checkpoint.Poison {
+	if l.Reason != settle.Poison {
 		return ""
 	}
 	return strconv.Itoa(l.Attempts)

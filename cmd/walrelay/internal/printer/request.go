@@ -6,8 +6,8 @@ import (
 	"iter"
 	"time"
 
-	"walrelay/checkpoint"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 )
 
 // maxResultLines limits how many rows or topics are listed individually.
@@ -55,7 +55,7 @@ func (r RequestResult) outcome(l *deadletter.Entry) (what, why string) {
 		return "asked", "the relay has not answered yet"
 	case l.BlockedBy != "":
 		return "held", "blocked by " + l.BlockedBy
-	case l.Reason == checkpoint.Poison:
+	case l.Reason == settle.Poison:
 		return "held", "still cannot be published: " + l.Error
 	case paused:
 		return "held", "its topic is paused: " + r.Program + " resume --topic " + ShellWord(l.Topic)
@@ -138,7 +138,7 @@ func (r RequestResult) printUnblocked(w io.Writer) (published int, err error) {
 			return 0, err
 		}
 		published--
-		if c.After.Reason != checkpoint.Poison {
+		if c.After.Reason != settle.Poison {
 			continue
 		}
 

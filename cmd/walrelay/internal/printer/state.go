@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/checkpoint"
+	"walrelay/postgres/settle"
 )
 
 const (
@@ -116,7 +116,7 @@ func (s *StatusReport) slotLag() time.Duration {
 // deadLetters returns the number of dead letters that need an operator, unlike those of a paused topic.
 func (s *StatusReport) deadLetters() (rows int64) {
 	for _, group := range s.Aside {
-		if group.Reason != string(checkpoint.Paused) {
+		if group.Reason != string(settle.Paused) {
 			rows += group.Rows
 		}
 	}

@@ -1,10 +1,11 @@
-package checkpoint
+package settle
 
 import (
 	"context"
 	"fmt"
 	"strings"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres/searchpath"
 )
@@ -30,7 +31,7 @@ func (s *Settler) displace(ctx context.Context, args []any) error {
 }
 
 // distinctIDs cuts due before the first repeated row id: a statement can write each id only once.
-func distinctIDs(rows []Pending, due []int) []int {
+func distinctIDs(rows []checkpoint.Pending, due []int) []int {
 	seen := make(map[string]bool, len(due))
 	for k, i := range due {
 		id := rows[i].Row.ID()
@@ -48,13 +49,13 @@ func (c DeadLetterColumns) idOnly() bool { return c.Displace && c.ID == c.EventI
 // DoneAt is like Done for a row that was streamed at the given position. If the table has only a
 // reusable id, two events can share it. The set of completed dead letters is then keyed by id and
 // WAL position (without the timeline), so DoneAt looks the row up by both.
-func (buf *DeadLetterBuffer) DoneAt(row Row, at outbox.Position) bool {
+func (buf *DeadLetterBuffer) DoneAt(row checkpoint.Row, at outbox.Position) bool {
 	if buf != nil && len(buf.needless) > 0 && at.LSN != 0 && buf.needless[row] == at {
 		return true
 	}
 	if buf != nil && len(buf.done) > 0 && buf.columns.idOnly() {
 		_, position, _ := strings.Cut(at.String(), "/")
-		row = Row{Text: row.ID() + "\x00" + position}
+		row = checkpoint.Row{Text: row.ID() + "\x00" + position}
 	}
 	return buf.Done(row.WithOrigin(0, 0))
 }

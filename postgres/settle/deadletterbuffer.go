@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 )
 
@@ -85,16 +86,16 @@ type DeadLetterColumns struct {
 type DeadLetterBuffer struct {
 	// OnResult, if set, is called on the Settler's goroutine once the fate of a dead letter is known. The result is
 	// Touched if the dead letter is stored. Otherwise it is Marked or RowGone, for a row that was marked or deleted first.
-	OnResult func(row Row, key []byte, letter DeadLetter, result Outcome)
+	OnResult func(row checkpoint.Row, key []byte, letter DeadLetter, result Outcome)
 
 	blocksKeys     bool // a dead letter blocks later rows of its key
 	enabled        bool
 	disabledReason string // why dead-lettering is disabled
 	columns        DeadLetterColumns
-	encodeRow      func() []byte    // encodes the current streamed row as JSON; nil when polling
-	done           map[Row]struct{} // dead letters that have been published or discarded
+	encodeRow      func() []byte               // encodes the current streamed row as JSON; nil when polling
+	done           map[checkpoint.Row]struct{} // dead letters that have been published or discarded
 	blocked        BlockedKeys
-	needless       map[Row]outbox.Position // the session's copy of mu.needless
+	needless       map[checkpoint.Row]outbox.Position // the session's copy of mu.needless
 
 	waiting       atomic.Int64 // len(mu.queue)
 	bytes         atomic.Int64 // total size of the queued rows' JSON
@@ -103,14 +104,14 @@ type DeadLetterBuffer struct {
 	stale         atomic.Bool  // blocked may contain a key that has no dead letter
 	mu            struct {
 		sync.Mutex
-		deadLetters map[Row]DeadLetter
-		queue       []Row // oldest first
+		deadLetters map[checkpoint.Row]DeadLetter
+		queue       []checkpoint.Row // oldest first
 
-		rejected map[Row]error // kept until the dead letter is written
+		rejected map[checkpoint.Row]error // kept until the dead letter is written
 
 		// needless holds streamed rows that were dead-lettered although they were already settled.
 		// Finding one restarts the session, which would never end if the next one replayed it too.
-		needless map[Row]outbox.Position
+		needless map[checkpoint.Row]outbox.Position
 	}
 }
 
@@ -118,9 +119,9 @@ type DeadLetterBuffer struct {
 // rows of its key.
 func NewDeadLetterBuffer(blocksKeys bool) *DeadLetterBuffer {
 	buf := &DeadLetterBuffer{blocksKeys: blocksKeys}
-	buf.mu.deadLetters = map[Row]DeadLetter{}
-	buf.mu.rejected = map[Row]error{}
-	buf.mu.needless = map[Row]outbox.Position{}
+	buf.mu.deadLetters = map[checkpoint.Row]DeadLetter{}
+	buf.mu.rejected = map[checkpoint.Row]error{}
+	buf.mu.needless = map[checkpoint.Row]outbox.Position{}
 	return buf
 }
 
@@ -138,7 +139,7 @@ func (buf *DeadLetterBuffer) BlocksKeys() bool { return buf.blocksKeys }
 // Begin starts a session with the contents of the dead-letter table: the blocked keys, and the rows
 // whose dead letters have been published or discarded. It drops dead letters that the previous
 // session did not write, because their rows will be read again.
-func (buf *DeadLetterBuffer) Begin(columns DeadLetterColumns, blocked BlockedKeys, done map[Row]struct{}) {
+func (buf *DeadLetterBuffer) Begin(columns DeadLetterColumns, blocked BlockedKeys, done map[checkpoint.Row]struct{}) {
 	buf.enabled = true
 	buf.disabledReason = ""
 	buf.columns = columns
@@ -186,7 +187,7 @@ func (buf *DeadLetterBuffer) BlockedKeys() *BlockedKeys {
 
 // Add queues a dead letter for the row and blocks its key on the dead letter's topic. If the key is
 // unknown, it blocks all keys of that topic.
-func (buf *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter DeadLetter) {
+func (buf *DeadLetterBuffer) Add(row checkpoint.Row, key []byte, at outbox.Position, letter DeadLetter) {
 	switch {
 	case !buf.blocksKeys, letter.Reason == Paused: // a pause already blocks the whole topic
 	case letter.KeyUnknown:
@@ -217,7 +218,7 @@ func (buf *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter
 		}
 		letter.reload = true
 		again = false
-		buf.mu.queue = slices.DeleteFunc(buf.mu.queue, func(queued Row) bool { return queued == row })
+		buf.mu.queue = slices.DeleteFunc(buf.mu.queue, func(queued checkpoint.Row) bool { return queued == row })
 	}
 
 	if !again {
@@ -255,7 +256,7 @@ func (buf *DeadLetterBuffer) Bytes() int64 {
 
 // markRemoved records that the row was deleted from the outbox. It reports whether the buffer has a
 // copy from which the dead letter can still be written.
-func (buf *DeadLetterBuffer) markRemoved(row Row) bool {
+func (buf *DeadLetterBuffer) markRemoved(row checkpoint.Row) bool {
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 
@@ -274,7 +275,7 @@ const maxNeedless = 1 << 17
 
 // markNeedless records that a queued dead letter is for a row that was already settled, and requests
 // a reload of the blocked keys, because that row must not block its key.
-func (buf *DeadLetterBuffer) markNeedless(row Row) {
+func (buf *DeadLetterBuffer) markNeedless(row checkpoint.Row) {
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 
@@ -299,7 +300,7 @@ func (buf *DeadLetterBuffer) ForgetSettled() {
 
 // Done reports whether the row's dead letter has been published or discarded. Such a row must be
 // skipped if the stream delivers it again.
-func (buf *DeadLetterBuffer) Done(row Row) bool {
+func (buf *DeadLetterBuffer) Done(row checkpoint.Row) bool {
 	if buf == nil || len(buf.done) == 0 {
 		return false
 	}
@@ -311,7 +312,7 @@ func (buf *DeadLetterBuffer) Done(row Row) bool {
 func (buf *DeadLetterBuffer) Stale() bool { return buf != nil && buf.stale.Load() }
 
 // Contains reports whether the row has a dead letter that is not written yet.
-func (buf *DeadLetterBuffer) Contains(row Row) bool {
+func (buf *DeadLetterBuffer) Contains(row checkpoint.Row) bool {
 	if buf == nil || buf.waiting.Load() == 0 {
 		return false
 	}
@@ -324,7 +325,7 @@ func (buf *DeadLetterBuffer) Contains(row Row) bool {
 }
 
 // Get returns the row's unwritten dead letter, or the zero value.
-func (buf *DeadLetterBuffer) Get(row Row) DeadLetter {
+func (buf *DeadLetterBuffer) Get(row checkpoint.Row) DeadLetter {
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 	return buf.mu.deadLetters[row]
@@ -332,7 +333,7 @@ func (buf *DeadLetterBuffer) Get(row Row) DeadLetter {
 
 // MarkRejected records that the row was rejected, so that the next session dead-letters it without
 // producing it. A nil error clears the mark.
-func (buf *DeadLetterBuffer) MarkRejected(row Row, err error) {
+func (buf *DeadLetterBuffer) MarkRejected(row checkpoint.Row, err error) {
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 
@@ -344,7 +345,7 @@ func (buf *DeadLetterBuffer) MarkRejected(row Row, err error) {
 }
 
 // Rejection returns the error that MarkRejected recorded for the row, or nil.
-func (buf *DeadLetterBuffer) Rejection(row Row) error {
+func (buf *DeadLetterBuffer) Rejection(row checkpoint.Row) error {
 	if buf == nil || buf.rejectedCount.Load() == 0 {
 		return nil
 	}
@@ -362,7 +363,7 @@ func (buf *DeadLetterBuffer) Counts() (keys, waiting int) {
 }
 
 // finish reports the fate of a dead letter, and dequeues it.
-func (buf *DeadLetterBuffer) finish(row Row, letter DeadLetter, result Outcome) {
+func (buf *DeadLetterBuffer) finish(row checkpoint.Row, letter DeadLetter, result Outcome) {
 	if buf.OnResult != nil {
 		var key []byte
 		if letter.key != nil {
@@ -376,7 +377,7 @@ func (buf *DeadLetterBuffer) finish(row Row, letter DeadLetter, result Outcome) 
 
 // dequeue removes a dead letter that has been written or is no longer needed. It keeps one from
 // another position, which has replaced that meanwhile.
-func (buf *DeadLetterBuffer) dequeue(row Row, at outbox.Position) {
+func (buf *DeadLetterBuffer) dequeue(row checkpoint.Row, at outbox.Position) {
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 
@@ -406,7 +407,7 @@ func (buf *DeadLetterBuffer) dequeue(row Row, at outbox.Position) {
 
 // lookup returns the queued dead letters of rows, keyed by index in rows. due lists, in queue
 // order, the indexes that can be written now without overtaking an older dead letter.
-func (buf *DeadLetterBuffer) lookup(rows []Pending) (queued map[int]DeadLetter, due []int) {
+func (buf *DeadLetterBuffer) lookup(rows []checkpoint.Pending) (queued map[int]DeadLetter, due []int) {
 	if buf == nil {
 		return nil, nil
 	}
@@ -414,7 +415,7 @@ func (buf *DeadLetterBuffer) lookup(rows []Pending) (queued map[int]DeadLetter, 
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 
-	indexes := make(map[Row]int)
+	indexes := make(map[checkpoint.Row]int)
 	queued = make(map[int]DeadLetter)
 	for i := range rows {
 		if letter, ok := buf.mu.deadLetters[rows[i].Row]; ok {

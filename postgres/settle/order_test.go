@@ -1,15 +1,16 @@
-package checkpoint
+package settle
 
 import (
 	"testing"
 
+	"walrelay/checkpoint"
 	"walrelay/test/harness"
 )
 
 // orderByInitial makes the first letter of each row's name its record key.
 func (x *table) orderByInitial() {
 	for name, p := range x.rows {
-		p.key = keyHash(name[0])
+		p.Key = checkpoint.KeyHash(name[0])
 		x.rows[name] = p
 	}
 }
@@ -22,9 +23,9 @@ func (x *table) expectState(want string) {
 }
 
 func TestLockedRowDefersOnlyItsKey(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
 	for _, ddl := range []string{plainTable, partitionedTable} {
-		for after, want := range map[AfterPublish]string{Mark: "a1+ a2 a3 a4 b1+ b2+", Delete: "a2 a3 a4"} {
+		for after, want := range map[checkpoint.AfterPublish]string{checkpoint.Mark: "a1+ a2 a3 a4 b1+ b2+", checkpoint.Delete: "a2 a3 a4"} {
 			x.recreate(ddl, after)
 			x.insert(x.app, "a1", "a2", "b1", "a3", "a4", "b2")
 			x.orderByInitial()
@@ -42,7 +43,7 @@ func TestLockedRowDefersOnlyItsKey(t *testing.T) {
 }
 
 func TestRowUpdatedDuringTheStatementDefersItsKey(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
 	x.insert(x.app, "a1", "a2")
 	x.orderByInitial()
 
@@ -72,7 +73,7 @@ func TestRowUpdatedDuringTheStatementDefersItsKey(t *testing.T) {
 }
 
 func TestInvisibleRowDefersItsKeyAndRemovedRowDoesNot(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
 	writer := x.db.Connect(t)
 	x.exec(writer, "begin")
 	x.insert(writer, "a1")
@@ -85,7 +86,7 @@ func TestInvisibleRowDefersItsKeyAndRemovedRowDoesNot(t *testing.T) {
 }
 
 func TestDeadLettersAreSettledInKeyOrder(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
 	all := []string{"a1", "a2", "b1", "b2"}
 	x.insert(x.app, all...)
 	x.orderByInitial()
@@ -102,9 +103,9 @@ func TestDeadLettersAreSettledInKeyOrder(t *testing.T) {
 }
 
 func TestPolledRowThatWasRemovedDoesNotBlockLaterDeadLetters(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "a", "b")
-	x.rows["a"] = Pending{Row: x.rows["a"].Row}
+	x.rows["a"] = checkpoint.Pending{Row: x.rows["a"].Row}
 	x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'a'`)
 	x.deadLetter("a", "b")
 	x.expect([]string{"a", "b"}, RowGone, Locked)

@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/test/harness"
 )
@@ -55,7 +56,7 @@ func (x *table) expectDeadLetters(want string) {
 // dead letters that wait. A row that someone has made pending again is newer.
 func TestReopenedDeadLetterKeepsItsPlaceUnlessItsRowHasChanged(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		x := newTable(t, server, plainTable+deadLetterTable, Mark)
+		x := newTable(t, server, plainTable+deadLetterTable, checkpoint.Mark)
 		x.insert(x.app, "reset", "locked", "waiting")
 		locker := x.db.Connect(t)
 		x.exec(locker, `begin; select from "Outbox events" where aggregate_id = 'locked' for update`)
@@ -78,7 +79,7 @@ func TestReopenedDeadLetterKeepsItsPlaceUnlessItsRowHasChanged(t *testing.T) {
 // Dead letters are written in queue order, so a row that is not visible yet delays all later ones.
 func TestDeadLettersAreWrittenInOrder(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		for _, after := range []AfterPublish{Mark, Delete} {
+		for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 			x := newTable(t, server, plainTable+deadLetterTable, after)
 			x.insert(x.app, "a", "b", "c", "d", "free")
 			writer := x.db.Connect(t)
@@ -95,14 +96,14 @@ func TestDeadLettersAreWrittenInOrder(t *testing.T) {
 			if _, waiting := x.deadLetters.Counts(); waiting != 0 {
 				t.Errorf("%d dead letters are unwritten", waiting)
 			}
-			x.expect([]string{"a"}, map[AfterPublish]Outcome{Mark: Marked, Delete: Removed}[after])
+			x.expect([]string{"a"}, map[checkpoint.AfterPublish]Outcome{checkpoint.Mark: Marked, checkpoint.Delete: Removed}[after])
 		}
 	})
 }
 
 // A row lock delays settling the outbox row, but not writing its dead letter.
 func TestRowLockDoesNotDelayDeadLetter(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "a", "b")
 	release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'a' for update`)
 	x.deadLetter("a", "b")
@@ -116,7 +117,7 @@ func TestRowLockDoesNotDelayDeadLetter(t *testing.T) {
 // Rows are redelivered after a crash. An existing dead letter must not be duplicated, and a row
 // that an operator has marked must not get one.
 func TestRedeliveredDeadLettersAreNotDuplicated(t *testing.T) {
-	for _, after := range []AfterPublish{Mark, Delete} {
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 		x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, after)
 		x.insert(x.app, "a", "b", "discarded")
 		x.deadLetter("a", "b")
@@ -126,14 +127,14 @@ func TestRedeliveredDeadLettersAreNotDuplicated(t *testing.T) {
 		x.deadLetters = nil // simulate a restart
 		x.deadLetter("a", "b", "discarded")
 		x.settle("a", "b", "discarded")
-		x.expect([]string{"a", "b", "discarded"}, map[AfterPublish][]Outcome{Mark: {Marked, Marked, Marked}, Delete: {Removed, Removed, Touched}}[after]...)
+		x.expect([]string{"a", "b", "discarded"}, map[checkpoint.AfterPublish][]Outcome{checkpoint.Mark: {Marked, Marked, Marked}, checkpoint.Delete: {Removed, Removed, Touched}}[after]...)
 		x.expectDeadLetters("a b")
 	}
 }
 
 // A row that an operator has marked gets no dead letter, so its key must be unblocked.
 func TestMarkedRowUnblocksItsKey(t *testing.T) {
-	for _, after := range []AfterPublish{Mark, Delete} {
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 		x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, after)
 		x.insert(x.app, "discarded", "a")
 		x.exec(x.app, `update "Outbox events" set "sent at" = now() where aggregate_id = 'discarded'`)
@@ -147,7 +148,7 @@ func TestMarkedRowUnblocksItsKey(t *testing.T) {
 }
 
 func TestEachDeadLetterIsReportedOnceWithItsFate(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "stored", "marked", "deleted")
 	x.exec(x.app, `update "Outbox events" set "sent at" = now() where aggregate_id = 'marked'; delete from "Outbox events" where aggregate_id = 'deleted'`)
 	polled := x.rows["deleted"]
@@ -155,7 +156,7 @@ func TestEachDeadLetterIsReportedOnceWithItsFate(t *testing.T) {
 	x.rows["deleted"] = polled
 	x.deadLetter("stored", "marked", "deleted")
 	var got []string
-	x.deadLetters.OnResult = func(_ Row, key []byte, _ DeadLetter, result Outcome) {
+	x.deadLetters.OnResult = func(_ checkpoint.Row, key []byte, _ DeadLetter, result Outcome) {
 		got = append(got, string(key)+" "+result.String())
 	}
 	x.expect([]string{"stored", "marked", "deleted"}, Touched, Marked, RowGone)
@@ -170,7 +171,7 @@ func TestEachDeadLetterIsReportedOnceWithItsFate(t *testing.T) {
 // A completed dead letter stays in the table for a while. It suppresses a redelivered row that was
 // deleted from the outbox, and it is queued again if an operator resets the row to pending.
 func TestCompletedDeadLetterIsRequeued(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "a", "b")
 	x.deadLetter("a", "b")
 	x.expect([]string{"a", "b"}, Touched, Touched)
@@ -188,7 +189,7 @@ func TestCompletedDeadLetterIsRequeued(t *testing.T) {
 // The dead letter of a deleted row is written from the streamed copy, in queue order.
 func TestDeletedRowIsDeadLetteredFromStream(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		for _, after := range []AfterPublish{Mark, Delete} {
+		for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 			x := newTable(t, server, plainTable+deadLetterTable, after)
 			x.insert(x.app, "a", "b", "c", "d")
 			writer := x.db.Connect(t)
@@ -220,7 +221,7 @@ func TestDeletedRowIsDeadLetteredFromStream(t *testing.T) {
 
 // A replayed row that is already marked follows the dead letter of an older, deleted row.
 func TestMarkedRowIsDeadLetteredAfterDeletedRow(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "deleted", "marked")
 	x.deadLetter()
 
@@ -244,7 +245,7 @@ func TestMarkedRowIsDeadLetteredAfterDeletedRow(t *testing.T) {
 // synchronous standby before the LSN is confirmed.
 func TestDeadLetterOfDeletedRowWaitsForStandby(t *testing.T) {
 	server := harness.Postgres(t, harness.Setting("synchronous_standby_names", "nobody"), harness.Setting("synchronous_commit", "local"))
-	x := newTable(t, server, plainTable+deadLetterTable, Mark)
+	x := newTable(t, server, plainTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "a", "b")
 	x.deadLetter()
 	record := x.db.Text(t, `select to_json(o) from "Outbox events" o where aggregate_id = 'a'`)
@@ -258,7 +259,7 @@ func TestDeadLetterOfDeletedRowWaitsForStandby(t *testing.T) {
 	x.expect([]string{"b", "a"}, Touched, Locked) // b is still in the outbox, so its commit awaits no standby
 	settled := make(chan error, 1)
 	go func() {
-		_, err := x.settler.Settle(t.Context(), []Pending{x.rows["a"]}, nil)
+		_, err := x.settler.Settle(t.Context(), []checkpoint.Pending{x.rows["a"]}, nil)
 		settled <- err
 	}()
 
@@ -278,7 +279,7 @@ func TestDeadLetterOfDeletedRowWaitsForStandby(t *testing.T) {
 
 // A deleted row without a streamed copy cannot be dead-lettered and must not count as settled.
 func TestDeletedRowWithoutCopyIsNotSettled(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "a", "b")
 	x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'a'`)
 	x.deadLetter("a", "b")
@@ -288,7 +289,7 @@ func TestDeletedRowWithoutCopyIsNotSettled(t *testing.T) {
 
 // If the streamed copy is unusable, later dead letters stay queued and their rows stay pending.
 func TestUnwritableDeadLetterDefersLaterOnes(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "a", "b")
 	x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'a'`)
 	x.deadLetter()
@@ -304,7 +305,7 @@ func TestUnwritableDeadLetterDefersLaterOnes(t *testing.T) {
 }
 
 func TestDeadLettersOfPartitionedTable(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), partitionedTable+deadLetterTable, Mark)
+	x := newTable(t, harness.Postgres(t), partitionedTable+deadLetterTable, checkpoint.Mark)
 	x.insert(x.app, "a", "b", "c")
 	x.deadLetter("c", "a")
 	x.expect([]string{"c", "a", "b"}, Touched, Touched, Touched)
@@ -319,8 +320,8 @@ func TestDeadLetterBufferAcrossSessions(t *testing.T) {
 	blocked.Block("t", []byte("kept"), outbox.Position{LSN: 7})
 	blocked.Block("", []byte("anywhere"), outbox.Position{LSN: 7})
 	l.Begin(DeadLetterColumns{}, blocked, nil)
-	row := func(n int64) Row { return Row{RowID: n} }
-	l.MarkRejected(row(1), ErrToken)
+	row := func(n int64) checkpoint.Row { return checkpoint.Row{RowID: n} }
+	l.MarkRejected(row(1), checkpoint.ErrToken)
 	l.Add(row(1), []byte("k"), outbox.Position{LSN: 9}, DeadLetter{Reason: Poison, Topic: "t"})
 	l.Add(row(2), nil, outbox.Position{}, DeadLetter{Reason: Poison})
 	l.Add(row(3), []byte("p"), outbox.Position{}, DeadLetter{Reason: Paused})
@@ -360,7 +361,7 @@ func TestDeadLetterBufferAcrossSessions(t *testing.T) {
 func TestResentEventReplacesItsBufferedDeadLetter(t *testing.T) {
 	l := NewDeadLetterBuffer(true)
 	l.Begin(DeadLetterColumns{}, BlockedKeys{}, nil)
-	row := func(id int64) Row { return Row{RowID: id} }
+	row := func(id int64) checkpoint.Row { return checkpoint.Row{RowID: id} }
 	add := func(id int64, at pglogrepl.LSN, reason DeadLetterReason) {
 		l.Add(row(id), []byte("k"), outbox.Position{LSN: at}, DeadLetter{Reason: reason})
 	}
@@ -370,7 +371,7 @@ func TestResentEventReplacesItsBufferedDeadLetter(t *testing.T) {
 	add(1, 3, Blocked)
 	add(2, 4, Blocked) // a duplicate of a publishable event
 	l.dequeue(row(1), outbox.Position{LSN: 1})
-	queued, due := l.lookup([]Pending{{Row: row(1)}, {Row: row(2)}})
+	queued, due := l.lookup([]checkpoint.Pending{{Row: row(1)}, {Row: row(2)}})
 	if len(due) != 2 || queued[due[0]].Position.LSN != 2 || queued[due[1]].Position.LSN != 3 {
 		t.Fatalf("got the dead letters %+v in the order %v", queued, due)
 	}
@@ -384,7 +385,7 @@ func TestResentEventReplacesItsBufferedDeadLetter(t *testing.T) {
 // The confirmable LSN passes a dead-lettered row only once its dead letter is written. Later rows
 // are settled meanwhile.
 func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
-	tr := NewTracker(Options{Rows: 8, Start: 10, Settles: true})
+	tr := checkpoint.NewTracker(checkpoint.Options{Rows: 8, Start: 10, Settles: true})
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -393,9 +394,9 @@ func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
 	}
 
 	must(tr.Open(1, 20))
-	blocked := tr.AddDeadLetter(Row{RowID: 1})
-	sent := tr.Add(Row{RowID: 2}, 5)
-	refused := tr.Add(Row{RowID: 3}, 5)
+	blocked := tr.AddDeadLetter(checkpoint.Row{RowID: 1})
+	sent := tr.Add(checkpoint.Row{RowID: 2}, 5)
+	refused := tr.Add(checkpoint.Row{RowID: 3}, 5)
 	tr.MarkDeadLetter(refused)
 	must(tr.Close(30))
 	must(tr.Done(sent))
@@ -410,7 +411,7 @@ func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
 
 	must(tr.Settled(sent))
 	must(tr.Settled(refused))
-	list := func() (rows []Row) {
+	list := func() (rows []checkpoint.Row) {
 		_, pending := tr.PublishedRows(outbox.Position{})
 		for _, p := range pending {
 			rows = append(rows, p.Row)
@@ -420,7 +421,7 @@ func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
 	if at, position := tr.Confirmable(), firstOf(tr.SettledPosition()); at != 10 || position != (outbox.Position{}) {
 		t.Errorf("confirmable %s, position %v: passed an unwritten dead letter", at, position)
 	}
-	if rows := list(); !slices.Equal(rows, []Row{{RowID: 2}}) {
+	if rows := list(); !slices.Equal(rows, []checkpoint.Row{{RowID: 2}}) {
 		t.Errorf("published rows = %v, want only row 2", rows)
 	}
 

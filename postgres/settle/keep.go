@@ -1,10 +1,14 @@
-package checkpoint
+package settle
 
-import "context"
+import (
+	"context"
+
+	"walrelay/checkpoint"
+)
 
 // settleKept is Settle for Keep, which never changes the outbox. A published row needs no
 // statement, and a dead-lettered row is settled once its dead letter is written.
-func (s *Settler) settleKept(ctx context.Context, rows []Pending, out []Outcome) error {
+func (s *Settler) settleKept(ctx context.Context, rows []checkpoint.Pending, out []Outcome) error {
 	deadLetters, due := s.deadLetters.lookup(rows)
 	for i := range rows {
 		if _, buffered := deadLetters[i]; !buffered {

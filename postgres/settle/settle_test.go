@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"context"
@@ -9,12 +9,13 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/checkpoint"
 	"walrelay/test/harness"
 )
 
 func TestSettleOutcomes(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		x := newTable(t, server, plainTable, Mark)
+		x := newTable(t, server, plainTable, checkpoint.Mark)
 		x.insert(x.app, "free", "marked", "locked", "removed", "other")
 		x.exec(x.app, `update "Outbox events" set "sent at" = now() where aggregate_id = 'marked'`)
 		x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'removed'`)
@@ -40,7 +41,7 @@ func TestSettleOutcomes(t *testing.T) {
 
 func TestSettleDeletesMarkedRowsToo(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		x := newTable(t, server, plainTable, Delete)
+		x := newTable(t, server, plainTable, checkpoint.Delete)
 		x.insert(x.app, "free", "marked", "locked", "removed", "other")
 		x.exec(x.app, `update "Outbox events" set "sent at" = now() where aggregate_id in ('marked', 'locked')`)
 		x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'removed'`)
@@ -61,8 +62,8 @@ func TestSettleDeletesMarkedRowsToo(t *testing.T) {
 // Each partition has a row with the same ctid. Only the requested one may change.
 func TestSettlePartitioned(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		x := newTable(t, server, partitionedTable, Mark)
-		for after, want := range map[AfterPublish]string{Mark: "a+ b c", Delete: "b c"} {
+		x := newTable(t, server, partitionedTable, checkpoint.Mark)
+		for after, want := range map[checkpoint.AfterPublish]string{checkpoint.Mark: "a+ b c", checkpoint.Delete: "b c"} {
 			x.recreate(partitionedTable, after)
 			x.insert(x.app, "a", "b", "c")
 			release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'b' for update`)
@@ -80,7 +81,7 @@ func TestSettlePartitioned(t *testing.T) {
 // visible. The settler's own commits are local, so they do not wait.
 func TestSettleRowThatBecomesVisibleLater(t *testing.T) {
 	server := harness.Postgres(t, harness.Setting("synchronous_standby_names", "nobody"), harness.Setting("synchronous_commit", "local"))
-	x := newTable(t, server, plainTable, Mark)
+	x := newTable(t, server, plainTable, checkpoint.Mark)
 	x.insert(x.app, "before")
 	writer := x.db.Connect(t)
 	x.exec(writer, "set synchronous_commit = on")
@@ -103,8 +104,8 @@ func TestSettleRowThatBecomesVisibleLater(t *testing.T) {
 }
 
 func TestSettleIgnoresReusedID(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
-	for _, after := range []AfterPublish{Mark, Delete} {
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 		x.recreate(plainTable, after)
 		x.insert(x.app, "first", "second")
 		x.exec(x.app, `update "Outbox events" set uid = gen_random_uuid() where aggregate_id = 'first'`)
@@ -120,9 +121,9 @@ func TestSettleCommitsLocally(t *testing.T) {
 	for _, mode := range []string{"off", "on", "remote_apply"} {
 		db := harness.Postgres(t).Database(t)
 		db.Exec(t, plainTable+`; alter database `+db.Name+` set synchronous_commit = `+mode)
-		x := &table{t: t, db: db, app: db.Connect(t), rows: map[string]Pending{}}
+		x := &table{t: t, db: db, app: db.Connect(t), rows: map[string]checkpoint.Pending{}}
 		conn := db.Connect(t)
-		x.settler = NewSettler(conn, TimestampTarget(testTable, testColumns, Mark), nil)
+		x.settler = NewSettler(conn, TimestampTarget(testTable, testColumns, checkpoint.Mark), nil)
 		x.insert(x.app, "a")
 		x.expect([]string{"a"}, Touched)
 
@@ -137,7 +138,7 @@ func TestSettleCommitsLocally(t *testing.T) {
 }
 
 func TestSettleTimesOutOnTableLock(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
 	x.insert(x.app, "a", "b")
 	release := x.holdLocks(`lock table "Outbox events" in access exclusive mode`)
 	x.expect([]string{"a", "b"}, Locked, Locked)
@@ -147,8 +148,8 @@ func TestSettleTimesOutOnTableLock(t *testing.T) {
 
 // The batch exceeds the planner's estimate, is shuffled, and contains duplicates.
 func TestSettleLargeBatch(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
-	for _, after := range []AfterPublish{Mark, Delete} {
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 		x.recreate(plainTable, after)
 		all := names(3000)
 		x.exec(x.app, "begin")
@@ -178,7 +179,7 @@ func TestSettleLargeBatch(t *testing.T) {
 // While the application updates rows concurrently, each row is eventually settled, and none is
 // reported as settled too early.
 func TestSettleWithConcurrentWriters(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
 	all := names(400)
 	x.exec(x.app, "begin")
 	x.insert(x.app, all...)

@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres/searchpath"
 	"walrelay/postgres/statement"
@@ -49,21 +50,21 @@ func (o Outcome) String() string {
 // connection and is not safe for concurrent use. It opens no transaction, so each statement has its
 // own snapshot.
 type Settler struct {
-	Subject
+	Target
 	conn        *pgx.Conn
 	deadLetters *DeadLetterBuffer // nil if dead-lettering is disabled
 	statement   statement.Prepared
 	prepared    bool
 	rebuilt     bool // a dead letter is written from the streamed copy of a deleted row
 	keys        keyArrays
-	oldest      map[keyHash]Row // the oldest unsettled row of each key
+	oldest      map[checkpoint.KeyHash]checkpoint.Row // the oldest unsettled row of each key
 }
 
-// Subject describes the table in which a Settler settles rows.
-type Subject struct {
+// Target describes the table in which a Settler settles rows.
+type Target struct {
 	Table outbox.Table
-	Keys  Identity
-	After AfterPublish
+	Keys  Keys
+	After checkpoint.AfterPublish
 	Open  func(row string) string // returns the SQL condition that the row alias is pending
 	Mark  string                  // SQL assignments that mark a row as published
 	ByID  bool                    // an index begins with the row id
@@ -78,9 +79,9 @@ type Subject struct {
 
 // TimestampTarget describes a table with a bigint id and a uuid event id, whose rows are pending
 // while cols.PublishedAt is NULL.
-func TimestampTarget(table outbox.Table, cols outbox.Columns, after AfterPublish) Subject {
+func TimestampTarget(table outbox.Table, cols outbox.Columns, after checkpoint.AfterPublish) Target {
 	mark := pgx.Identifier{cols.PublishedAt}.Sanitize()
-	return Subject{Table: table, Keys: Identity{Key{Name: cols.ID, Type: "bigint"}, Key{Name: cols.EventID, Type: "uuid"}}, After: after,
+	return Target{Table: table, Keys: Keys{Key{Name: cols.ID, Type: "bigint"}, Key{Name: cols.EventID, Type: "uuid"}}, After: after,
 		Open: func(row string) string { return row + "." + mark + " is null" }, Mark: mark + " = now()"}
 }
 
@@ -105,12 +106,12 @@ const settings = `
 	set jit = off`
 
 // NewSettler returns a Settler without contacting the server. With Keep it only writes dead letters.
-func NewSettler(conn *pgx.Conn, target Subject, deadLetters *DeadLetterBuffer) *Settler {
-	return &Settler{Subject: target, conn: conn, deadLetters: deadLetters, oldest: make(map[keyHash]Row)}
+func NewSettler(conn *pgx.Conn, target Target, deadLetters *DeadLetterBuffer) *Settler {
+	return &Settler{Target: target, conn: conn, deadLetters: deadLetters, oldest: make(map[checkpoint.KeyHash]checkpoint.Row)}
 }
 
 // inputSQL returns the query that expands the statement's key arrays into numbered rows.
-func (s Subject) inputSQL() string {
+func (s Target) inputSQL() string {
 	id, secondary := s.inputTypes()
 	return fmt.Sprintf("select * from unnest($1::%s[], $2::%s[]) with ordinality as w (id, event_id, n)", id, secondary)
 }
@@ -131,7 +132,7 @@ func (s Subject) inputSQL() string {
 // wanted is the query for the input rows, ready names the subset that may be changed, and letters
 // holds the CTEs that write their dead letters, if any. If the boolean SQL parameter allOrNone is true, no
 // row is changed unless all can be. The last result column shows which rows could have been.
-func (s Subject) settleSQL(wanted, ready, letters, allOrNone string) string {
+func (s Target) settleSQL(wanted, ready, letters, allOrNone string) string {
 	marked := "false"
 	if s.skipsMarked(letters) {
 		marked = "(" + s.Open("o") + ") is not true"
@@ -159,7 +160,7 @@ func (s Subject) settleSQL(wanted, ready, letters, allOrNone string) string {
 
 // sameRowSQL returns the condition that table row o is input row w. If the id is indexed, IS TRUE
 // keeps the planner off the event id's index, whose random values have poor locality.
-func (s Subject) sameRowSQL() string {
+func (s Target) sameRowSQL() string {
 	secondary := s.Keys.Witness.Operators.Equal("o."+pgx.Identifier{s.Keys.Witness.Name}.Sanitize(), "w.event_id")
 	if s.ByID {
 		secondary = "(" + secondary + ") is true"
@@ -175,7 +176,7 @@ func (s Subject) sameRowSQL() string {
 //
 // All Locked and Invisible rows must be passed again, oldest first. Until then later rows of their
 // keys are reported as Locked; see Tracker.OrderBy.
-func (s *Settler) Settle(ctx context.Context, rows []Pending, out []Outcome) ([]Outcome, error) {
+func (s *Settler) Settle(ctx context.Context, rows []checkpoint.Pending, out []Outcome) ([]Outcome, error) {
 	if len(rows) == 0 {
 		return out, nil
 	}
@@ -188,7 +189,7 @@ func (s *Settler) Settle(ctx context.Context, rows []Pending, out []Outcome) ([]
 	err := s.Prepare(ctx)
 	switch {
 	case err != nil:
-	case s.After == Keep:
+	case s.After == checkpoint.Keep:
 		err = s.settleKept(ctx, rows, out[first:])
 	default:
 		err = s.settleInOrder(ctx, rows, out[first:])
@@ -203,7 +204,7 @@ func (s *Settler) Settle(ctx context.Context, rows []Pending, out []Outcome) ([]
 }
 
 // run executes the settle statement once. If it fails, all rows are untried.
-func (s *Settler) run(ctx context.Context, rows []Pending, out []Outcome, allOrNone bool) error {
+func (s *Settler) run(ctx context.Context, rows []checkpoint.Pending, out []Outcome, allOrNone bool) error {
 	for i := range out {
 		out[i] = Touched
 	}
@@ -250,7 +251,7 @@ func (s *Settler) Prepare(ctx context.Context) error {
 		return fmt.Errorf("configure the connection: %w", err)
 	}
 
-	if s.After != Keep {
+	if s.After != checkpoint.Keep {
 		prepared, err := statement.Prepare(ctx, s.conn, s.settleSQL(s.inputSQL(), "wanted", "", "$3"))
 		if err != nil {
 			return fmt.Errorf("prepare the statement: %w", err)
@@ -271,7 +272,7 @@ func (s *Settler) Close(ctx context.Context) error {
 // readOutcome decodes one result row of the settle statement into out. Its columns are the ordinal,
 // whether the row is marked (NULL if absent), the snapshot (if absent), and whether the row could
 // have been changed.
-func readOutcome(values [][]byte, rows []Pending, out []Outcome) error {
+func readOutcome(values [][]byte, rows []checkpoint.Pending, out []Outcome) error {
 	n, err := strconv.Atoi(string(values[0]))
 	if err != nil || n < 1 || n > len(rows) {
 		return fmt.Errorf("the server returned ordinal %q for a batch of %d rows", values[0], len(rows))
@@ -279,7 +280,7 @@ func readOutcome(values [][]byte, rows []Pending, out []Outcome) error {
 
 	switch {
 	case values[1] == nil:
-		snapshot, err := ParseSnapshot(string(values[2]))
+		snapshot, err := checkpoint.ParseSnapshot(string(values[2]))
 		if err != nil {
 			return err
 		}
@@ -297,15 +298,3 @@ func readOutcome(values [][]byte, rows []Pending, out []Outcome) error {
 
 	return nil
 }
-
-// AfterPublish is the action taken on an outbox row once its event is in Kafka.
-type AfterPublish string
-
-const (
-	Mark   AfterPublish = "mark"   // mark the row as published
-	Delete AfterPublish = "delete" // delete the row
-	Keep   AfterPublish = "keep"   // leave the row unchanged
-)
-
-// Valid reports whether a is Mark, Delete or Keep.
-func (a AfterPublish) Valid() bool { return a == Mark || a == Delete || a == Keep }

@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/test/harness"
 )
@@ -20,7 +21,7 @@ type table struct {
 	app         *pgx.Conn // the application's connection
 	settler     *Settler
 	deadLetters *DeadLetterBuffer
-	rows        map[string]Pending // by aggregate id
+	rows        map[string]checkpoint.Pending // by aggregate id
 }
 
 // These names differ from the defaults, and some need quoting.
@@ -45,7 +46,7 @@ const (
 		create table part_rest partition of "Outbox events" default`
 )
 
-func newTable(t testing.TB, server *harness.Server, ddl string, after AfterPublish) *table {
+func newTable(t testing.TB, server *harness.Server, ddl string, after checkpoint.AfterPublish) *table {
 	t.Helper()
 	db := server.Database(t)
 	x := &table{t: t, db: db, app: db.Connect(t)}
@@ -54,10 +55,10 @@ func newTable(t testing.TB, server *harness.Server, ddl string, after AfterPubli
 }
 
 // recreate replaces the table and the settler. That is cheaper than creating another database.
-func (x *table) recreate(ddl string, after AfterPublish) {
+func (x *table) recreate(ddl string, after checkpoint.AfterPublish) {
 	x.t.Helper()
 	x.db.Exec(x.t, `drop table if exists "Outbox events"; `+ddl)
-	x.rows = map[string]Pending{}
+	x.rows = map[string]checkpoint.Pending{}
 	x.settler = NewSettler(x.db.Connect(x.t), TimestampTarget(testTable, testColumns, after), x.deadLetters)
 }
 
@@ -72,7 +73,7 @@ func (x *table) exec(conn *pgx.Conn, sql string, args ...any) {
 func (x *table) insert(conn *pgx.Conn, names ...string) {
 	x.t.Helper()
 	for _, name := range names {
-		p := Pending{Token: uint64(len(x.rows) + 1)}
+		p := checkpoint.Pending{Token: uint64(len(x.rows) + 1)}
 		var event [16]byte
 		var xid int64
 		err := conn.QueryRow(x.t.Context(), `insert into "Outbox events" (aggregate_id, payload) values ($1, '{}')
@@ -87,7 +88,7 @@ func (x *table) insert(conn *pgx.Conn, names ...string) {
 	}
 }
 
-func (x *table) pending(names ...string) (pending []Pending) {
+func (x *table) pending(names ...string) (pending []checkpoint.Pending) {
 	for _, name := range names {
 		pending = append(pending, x.rows[name])
 	}

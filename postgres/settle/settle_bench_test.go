@@ -1,10 +1,11 @@
-package checkpoint
+package settle
 
 import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/test/harness"
 )
 
@@ -13,7 +14,7 @@ import (
 //	go test -run '^$' -bench Settle -benchtime 100x ./checkpoint
 func BenchmarkSettle(b *testing.B) {
 	const batch = 2000
-	for _, after := range []AfterPublish{Mark, Delete} {
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 		b.Run(string(after), func(b *testing.B) {
 			x := newTable(b, harness.Postgres(b), plainTable, after)
 			x.exec(x.app, `insert into "Outbox events" (aggregate_id, payload)
@@ -23,7 +24,7 @@ func BenchmarkSettle(b *testing.B) {
 				b.Fatal(err)
 			}
 
-			pending, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (p Pending, err error) {
+			pending, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (p checkpoint.Pending, err error) {
 				var event [16]byte
 				err = row.Scan(&p.Row.RowID, &event, nil)
 				p.Row.EventID = event

@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"fmt"
@@ -6,13 +6,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/postgres/searchpath"
 )
 
 // ProbeSQL returns the change that a Settler makes, for the rows that an SQL condition selects, whether or not they are
 // pending. The condition may end in ORDER BY and LIMIT. The statement returns a row for each row that it changes, and
 // belongs after setup, in a transaction that is rolled back.
-func (s Subject) ProbeSQL(condition string) (setup, statement string) {
+func (s Target) ProbeSQL(condition string) (setup, statement string) {
 	s.Open = func(string) string { return "true" }
 	s.Generation = ""
 
@@ -24,14 +25,14 @@ func (s Subject) ProbeSQL(condition string) (setup, statement string) {
 }
 
 // changeSQL returns the WITH clause of settleSQL, which makes the change. The SQL condition allowed can veto it.
-func (s Subject) changeSQL(wanted, ready, letters, allowed string) string {
+func (s Target) changeSQL(wanted, ready, letters, allowed string) string {
 	change := ""
 	unsettled := ""
 
 	switch s.After {
-	case Mark:
+	case checkpoint.Mark:
 		change = "update {table} o set " + s.Mark
-	case Delete:
+	case checkpoint.Delete:
 		change = "delete from {table} o"
 	default:
 		panic("checkpoint: " + string(s.After) + " settles nothing")
@@ -71,10 +72,10 @@ func (s Subject) changeSQL(wanted, ready, letters, allowed string) string {
 
 // skipsMarked reports whether the statement leaves a marked row alone. A published row is deleted even if it is marked. A
 // marked row that was to be dead-lettered gets no dead letter, so the statement must report it, or its key would stay blocked.
-func (s Subject) skipsMarked(letters string) bool { return s.After == Mark || letters != "" }
+func (s Target) skipsMarked(letters string) bool { return s.After == checkpoint.Mark || letters != "" }
 
 // expand replaces the placeholders of a statement, and those in more.
-func (s Subject) expand(statement string, more ...string) string {
+func (s Target) expand(statement string, more ...string) string {
 	return strings.NewReplacer(append(more, "{table}", s.Table.SQL(), "{id}", pgx.Identifier{s.Keys.ID.Name}.Sanitize(),
 		"{event_id}", pgx.Identifier{s.Keys.Witness.Name}.Sanitize(), "{same}", s.sameRowSQL(), "{guard}", s.Guard)...).Replace(statement)
 }

@@ -1,9 +1,10 @@
-package checkpoint
+package settle
 
 import (
 	"strings"
 	"testing"
 
+	"walrelay/checkpoint"
 	"walrelay/test/harness"
 )
 
@@ -11,13 +12,13 @@ import (
 const failingGuard = ` AND (SELECT CASE to_regclass('other')::oid WHEN 1::oid THEN 'true' ELSE 'table was renamed' END::boolean)`
 
 // onlyID identifies rows by their id alone.
-var onlyID = Identity{ID: Key{Name: "seq", Type: "bigint"}, Witness: Key{Name: "seq", Type: "bigint"}}
+var onlyID = Keys{ID: Key{Name: "seq", Type: "bigint"}, Witness: Key{Name: "seq", Type: "bigint"}}
 
 // restart empties the outbox, and replaces the settler on its connection.
-func (x *table) restart(target Subject) {
+func (x *table) restart(target Target) {
 	x.t.Helper()
 	x.exec(x.app, `delete from "Outbox events"`)
-	x.rows = map[string]Pending{}
+	x.rows = map[string]checkpoint.Pending{}
 	x.settler = NewSettler(x.settler.conn, target, x.deadLetters)
 }
 
@@ -29,8 +30,8 @@ func (x *table) expectError(want string, names ...string) {
 }
 
 func TestRowsThatAreSettled(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), partitionedTable, Mark)
-	usual := x.settler.Subject
+	x := newTable(t, harness.Postgres(t), partitionedTable, checkpoint.Mark)
+	usual := x.settler.Target
 
 	// Each of the two keys alone also matches a row that has not been published.
 	x.insert(x.app, "a", "b", "c")
@@ -70,18 +71,18 @@ func TestRowsThatAreSettled(t *testing.T) {
 
 // After a restart of the ids, a row is settled only for an event of this generation, or of the transaction that wrote the row.
 func TestSettlingWithRestartedIDs(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
-	target := x.settler.Subject
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
+	target := x.settler.Target
 	target.Keys = onlyID
 	target.Generation = "5"
 	x.restart(target)
 
 	x.insert(x.app, "current", "written", "new", "reused", "k1", "k2")
-	event := func(row string, generation Generation, xid uint32) Pending {
+	event := func(row string, generation checkpoint.Generation, xid uint32) checkpoint.Pending {
 		id := x.rows[row].Row.ID()
-		return Pending{Row: onlyID.Row(id, id).WithOrigin(generation, xid), XID: xid}
+		return checkpoint.Pending{Row: onlyID.Row(id, id).WithOrigin(generation, xid), XID: xid}
 	}
-	x.rows = map[string]Pending{
+	x.rows = map[string]checkpoint.Pending{
 		"current": event("current", 5, 0),
 		"written": event("written", 4, x.rows["written"].XID),
 		"old":     event("new", 4, 0),
@@ -100,7 +101,7 @@ func TestSettlingWithRestartedIDs(t *testing.T) {
 
 // The statement's snapshot lacks the new version of a row, but has a row with the same ctid in another partition.
 func TestRowUpdatedInAPartitionDefersItsKey(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), partitionedTable, Mark)
+	x := newTable(t, harness.Postgres(t), partitionedTable, checkpoint.Mark)
 	x.insert(x.app, "a", "a2", "a3")
 	x.orderByInitial()
 

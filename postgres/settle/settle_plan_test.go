@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/checkpoint"
 	"walrelay/test/harness"
 )
 
@@ -20,11 +21,11 @@ func pid(n uint32) string { return strconv.FormatUint(uint64(n), 10) }
 // A plan made for the empty table must still use indexes after the table grows without ANALYZE.
 func TestSettleStaysOnIndexes(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		x := newTable(t, server, plainTable, Mark)
-		for _, after := range []AfterPublish{Mark, Delete} {
+		x := newTable(t, server, plainTable, checkpoint.Mark)
+		for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 			for name, ddl := range map[string]string{"plain": plainTable, "partitioned": partitionedTable} {
 				x.recreate(ddl, after)
-				x.rows["none"] = Pending{}
+				x.rows["none"] = checkpoint.Pending{}
 				x.expect([]string{"none"}, Removed)
 
 				x.exec(x.app, `insert into "Outbox events" (aggregate_id, payload) select n::text, '{}' from generate_series(1, 5000) n`)
@@ -45,9 +46,9 @@ func TestSettleAvoidsPollingIndex(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		x := newTable(t, server, `create table "Outbox events" (
 			uid uuid primary key default gen_random_uuid(), aggregate_id text not null, created_at timestamptz not null default now(), "sent at" timestamptz);
-			create index polls on "Outbox events" (created_at) where "sent at" is null`, Mark)
+			create index polls on "Outbox events" (created_at) where "sent at" is null`, checkpoint.Mark)
 
-		x.settler.Keys = Identity{Key{Name: "uid", Type: "uuid"}, Key{Name: "uid", Type: "uuid"}}
+		x.settler.Keys = Keys{Key{Name: "uid", Type: "uuid"}, Key{Name: "uid", Type: "uuid"}}
 		x.exec(x.app, `insert into "Outbox events" (aggregate_id, "sent at") select n::text, now() from generate_series(1, 5000) n`)
 		x.exec(x.app, `vacuum analyze "Outbox events"`)
 		if err := x.settler.Prepare(t.Context()); err != nil {
@@ -63,9 +64,9 @@ func TestSettleAvoidsPollingIndex(t *testing.T) {
 // cold page costs as much as the update itself.
 func TestSettlePrefersRowIDIndex(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		x := newTable(t, server, plainTable, Mark)
+		x := newTable(t, server, plainTable, checkpoint.Mark)
 		for _, ddl := range []string{plainTable, partitionedTable} {
-			x.recreate(ddl, Mark)
+			x.recreate(ddl, checkpoint.Mark)
 			x.settler.ByID = true
 			x.insert(x.app, "a")
 			x.expect([]string{"a"}, Touched)
@@ -99,9 +100,9 @@ func (x *table) plan() string {
 
 // Settling needs only SELECT, UPDATE on one column and, in delete mode, DELETE.
 func TestSettleWithLeastPrivilege(t *testing.T) {
-	for after, privileges := range map[AfterPublish]string{
-		Mark:   `select, update ("sent at")`,
-		Delete: `select, update ("sent at"), delete`,
+	for after, privileges := range map[checkpoint.AfterPublish]string{
+		checkpoint.Mark:   `select, update ("sent at")`,
+		checkpoint.Delete: `select, update ("sent at"), delete`,
 	} {
 		x := newTable(t, harness.Postgres(t), plainTable, after)
 		x.insert(x.app, "a")
@@ -112,7 +113,7 @@ func TestSettleWithLeastPrivilege(t *testing.T) {
 
 // A row hidden by row-level security must not be mistaken for a deleted row.
 func TestSettleFailsIfPolicyHidesRows(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable, Mark)
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
 	x.insert(x.app, "a")
 	x.exec(x.app, `alter table "Outbox events" enable row level security`)
 	x.setRole("select, update")
@@ -170,7 +171,7 @@ func TestVisibleInSnapshot(t *testing.T) {
 		{"running since the first epoch", epoch - 5, "4294967291:4294967302:4294967291", false},
 		{"of the second epoch, seen from the first", 3, "4294967290:4294967295:", false},
 	} {
-		snapshot, err := ParseSnapshot(c.snapshot)
+		snapshot, err := checkpoint.ParseSnapshot(c.snapshot)
 		got := snapshot.Sees(c.xid)
 		if err != nil || got != c.want {
 			t.Errorf("%s: %v, %v, want %v", c.name, got, err, c.want)
@@ -178,8 +179,15 @@ func TestVisibleInSnapshot(t *testing.T) {
 	}
 
 	for _, malformed := range []string{"", "1:2", "a:2:", "1:b:", "1:5:x"} {
-		if _, err := ParseSnapshot(malformed); err == nil {
+		if _, err := checkpoint.ParseSnapshot(malformed); err == nil {
 			t.Errorf("malformed snapshot %q was accepted", malformed)
 		}
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

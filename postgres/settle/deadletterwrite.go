@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres/deadletter/writesql"
 	"walrelay/postgres/searchpath"
@@ -43,7 +44,7 @@ func (s *Settler) deadLetterSQL() writesql.Builder {
 // writeDeadLettersSQL writes dead letters and settles their rows in one statement.
 func (s *Settler) writeDeadLettersSQL() string {
 	b := s.deadLetterSQL()
-	if s.After == Keep {
+	if s.After == checkpoint.Keep {
 		return searchpath.WithUserPath(b.InsertOnly())
 	}
 	return "/* walrelay:hold */ " + strings.TrimPrefix(s.settleSQL(b.Input(), "ready", b.Insert(), "$10"), "/* walrelay:settle */")
@@ -54,7 +55,7 @@ const tryAgain = Locked
 
 // letterBatch holds the rows of one statement that writes dead letters. Its slices are parallel.
 type letterBatch struct {
-	rows     []Pending
+	rows     []checkpoint.Pending
 	letters  []DeadLetter
 	records  []string // empty unless the row is deleted
 	outcomes []Outcome
@@ -64,7 +65,7 @@ type letterBatch struct {
 }
 
 // writeDeadLetters writes the dead letters of the rows with the indexes in due, and sets their outcomes in out.
-func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Outcome, queued map[int]DeadLetter, due []int) error {
+func (s *Settler) writeDeadLetters(ctx context.Context, rows []checkpoint.Pending, out []Outcome, queued map[int]DeadLetter, due []int) error {
 	if s.deadLetters.columns.Displace {
 		due = distinctIDs(rows, due)
 	}
@@ -176,7 +177,7 @@ func (b *letterBatch) setMissing(k int, snapshotText string) error {
 		b.written = min(b.written, k)
 	}
 
-	snapshot, err := ParseSnapshot(snapshotText)
+	snapshot, err := checkpoint.ParseSnapshot(snapshotText)
 	if err != nil {
 		return err
 	}
@@ -261,8 +262,8 @@ type storedLetter struct {
 }
 
 // lookUpLetters returns the dead letters of the rows that were settled before the statement.
-func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[Row]storedLetter, error) {
-	var settled []Pending
+func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[checkpoint.Row]storedLetter, error) {
+	var settled []checkpoint.Pending
 	for k, p := range b.rows {
 		if b.wasSettled(k) {
 			settled = append(settled, p)
@@ -278,9 +279,9 @@ func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[Row]st
 		return nil, err
 	}
 
-	all := make(map[Row]storedLetter)
+	all := make(map[checkpoint.Row]storedLetter)
 	var found storedLetter
-	add := func(row Row) error {
+	add := func(row checkpoint.Row) error {
 		all[row] = found
 		return nil
 	}
@@ -289,7 +290,7 @@ func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[Row]st
 }
 
 // replaces reports whether the stored dead letter of a deleted row is that of an earlier version of its event.
-func (s *Settler) replaces(row Row, stored storedLetter) bool {
+func (s *Settler) replaces(row checkpoint.Row, stored storedLetter) bool {
 	letter := s.deadLetters.Get(row)
 	hasUnusedCopy := letter.record != nil && !letter.usesRecord()
 	return hasUnusedCopy && !s.deadLetters.columns.Displace && writesql.Replaces(letter.Position.String(), stored.replaceable)

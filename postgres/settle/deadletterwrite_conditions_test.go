@@ -1,4 +1,4 @@
-package checkpoint
+package settle
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/test/harness"
 )
@@ -42,7 +43,7 @@ func positionAt(lsn pglogrepl.LSN) outbox.Position {
 }
 
 // prepareEncounter queues the dead letter of row a.
-func (x *table) prepareEncounter(target Subject, columns DeadLetterColumns, e encounter) {
+func (x *table) prepareEncounter(target Target, columns DeadLetterColumns, e encounter) {
 	x.t.Helper()
 	x.deadLetters = NewDeadLetterBuffer(true)
 	x.deadLetters.Begin(columns, BlockedKeys{}, nil)
@@ -50,7 +51,7 @@ func (x *table) prepareEncounter(target Subject, columns DeadLetterColumns, e en
 	x.insert(x.app, "a")
 	if target.Keys == onlyID {
 		id := x.rows["a"].Row.ID()
-		x.rows["a"] = Pending{Row: onlyID.Row(id, id)}
+		x.rows["a"] = checkpoint.Pending{Row: onlyID.Row(id, id)}
 	}
 
 	x.exec(x.app, fmt.Sprintf(`delete from "Outbox events_dead_letter";
@@ -61,7 +62,7 @@ func (x *table) prepareEncounter(target Subject, columns DeadLetterColumns, e en
 }
 
 // expectEncounters describes each dead letter as old, displaced or new. A reopened one has the number of the old one.
-func (x *table) expectEncounters(target Subject, columns DeadLetterColumns, all []encounter) {
+func (x *table) expectEncounters(target Target, columns DeadLetterColumns, all []encounter) {
 	x.t.Helper()
 	for _, e := range all {
 		x.prepareEncounter(target, columns, e)
@@ -75,12 +76,12 @@ func (x *table) expectEncounters(target Subject, columns DeadLetterColumns, all 
 }
 
 func TestExistingDeadLetters(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable+", add letter_rest json", Mark)
-	mark := x.settler.Subject
-	keep := TimestampTarget(testTable, testColumns, Keep)
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable+", add letter_rest json", checkpoint.Mark)
+	mark := x.settler.Target
+	keep := TimestampTarget(testTable, testColumns, checkpoint.Keep)
 	letter := func(assignments ...string) []string { return assignments }
 
-	for _, target := range []Subject{mark, keep} {
+	for _, target := range []Target{mark, keep} {
 		x.expectEncounters(target, letterColumns(), []encounter{
 			{lsn: 30, want: "new"}, // the application has sent a corrected event
 			{lsn: 20, want: "old"},
@@ -140,8 +141,8 @@ func TestExistingDeadLetters(t *testing.T) {
 }
 
 func TestDeadLettersOfSettledRows(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
-	mark := x.settler.Subject
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, checkpoint.Mark)
+	mark := x.settler.Target
 	const deleted = `delete from "Outbox events"`
 
 	// A row blocks its key only if its own dead letter is open. Otherwise the blocked keys must be loaded again.
@@ -174,7 +175,7 @@ func TestDeadLettersOfSettledRows(t *testing.T) {
 	x.expect([]string{"b"}, Marked)
 
 	// With keep too, a row that is missing delays the later dead letters.
-	keep := TimestampTarget(testTable, testColumns, Keep)
+	keep := TimestampTarget(testTable, testColumns, checkpoint.Keep)
 	x.prepareEncounter(keep, letterColumns(), encounter{existing: []string{otherRow}, lsn: 20, row: deleted})
 	x.insert(x.app, "b")
 	x.deadLetters.Add(x.rows["b"].Row, []byte("b"), positionAt(30), DeadLetter{Reason: Poison})

@@ -1,0 +1,158 @@
+package settle
+
+import (
+	"encoding/binary"
+	"fmt"
+	"strconv"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/checkpoint"
+	"walrelay/outbox"
+	"walrelay/postgres/searchpath"
+)
+
+// Keys names the columns that identify a row. Witness is the secondary key, which distinguishes
+// rows that had the same id at different times. It equals ID if the table has no such column. The
+// zero value stands for a bigint and a uuid.
+type Keys struct{ ID, Witness Key }
+
+// Key is a column name and its SQL type.
+type Key struct {
+	Name, Type string
+	Operators  searchpath.Operators // zero unless the type's operators are outside pg_catalog
+}
+
+// types returns the SQL types of the two keys.
+func (i Keys) types() (id, secondary string) {
+	if i.ID.Type == "" {
+		return "bigint", "uuid"
+	}
+	return i.ID.Type, i.Witness.Type
+}
+
+// IsCompact reports whether the keys are an integer and a uuid, which Row stores without Text.
+func (i Keys) IsCompact() bool {
+	id, secondary := i.types()
+	return (id == "bigint" || id == "integer" || id == "smallint") && secondary == "uuid"
+}
+
+// Unnest returns an SQL expression that expands two array parameters into (id, secondary key) rows.
+// KeyStrings supplies their values.
+func (i Keys) Unnest(id, secondary string) string {
+	a, b := i.types()
+	return fmt.Sprintf("unnest(%s::text[]::%s[], %s::text[]::%s[])", id, a, secondary, b)
+}
+
+// MatchSQL returns an SQL condition that matches one row against two parameters. Row.Keys supplies
+// their values.
+func (i Keys) MatchSQL(id, secondary string) string {
+	a, b := i.types()
+	return i.ID.Operators.Equal(pgx.Identifier{i.ID.Name}.Sanitize(), id+"::text::"+a) + " AND " +
+		i.Witness.Operators.Equal(pgx.Identifier{i.Witness.Name}.Sanitize(), secondary+"::text::"+b)
+}
+
+// JoinSQL returns the condition that the row with the given alias has the keys w.id and w.event_id.
+func (i Keys) JoinSQL(alias string) string {
+	return i.ID.Operators.Equal(alias+"."+pgx.Identifier{i.ID.Name}.Sanitize(), "w.id") + " AND " +
+		i.Witness.Operators.Equal(alias+"."+pgx.Identifier{i.Witness.Name}.Sanitize(), "w.event_id")
+}
+
+// ComparableSQL returns two expressions for the keys as a list, for both sides of a row-wise IN.
+func (i Keys) ComparableSQL(id, secondary string) string {
+	return i.ID.Operators.Comparable(id) + ", " + i.Witness.Operators.Comparable(secondary)
+}
+
+// KeyStrings returns the keys of the rows as arguments for Identity.Unnest.
+func KeyStrings(rows []checkpoint.Pending) (ids, secondaries []string) {
+	ids = make([]string, len(rows))
+	secondaries = make([]string, len(rows))
+	for i, p := range rows {
+		ids[i], secondaries[i] = p.Row.Keys()
+	}
+	return ids, secondaries
+}
+
+// Row builds a Row from the two keys in PostgreSQL's text format.
+func (i Keys) Row(id, secondary string) checkpoint.Row {
+	if i.IsCompact() {
+		number, err := strconv.ParseInt(id, 10, 64)
+		event, ok := outbox.ParseEventID(secondary)
+		if err == nil && ok {
+			return checkpoint.Row{RowID: number, EventID: event}
+		}
+	}
+	return checkpoint.Row{Text: id + "\x00" + secondary}
+}
+
+// Scan calls each for every result row. The first two columns must be the keys, in their own types or as concat
+// prints them. A cast to text would drop the padding of char(n), which streamed and polled rows have.
+// Further columns are scanned into rest.
+func (i Keys) Scan(rows pgx.Rows, each func(checkpoint.Row) error, rest ...any) error {
+	var id, secondary string
+	_, err := pgx.ForEachRow(rows, append([]any{&id, &secondary}, rest...), func() error { return each(i.Row(id, secondary)) })
+	return err
+}
+
+// appendText appends a quoted element of an array literal.
+func appendText(dst []byte, value string) []byte {
+	dst = append(dst, '"')
+	for _, c := range []byte(value) {
+		if c == '"' || c == '\\' {
+			dst = append(dst, '\\')
+		}
+		dst = append(dst, c)
+	}
+	return append(dst, '"')
+}
+
+// keyArrays encodes row keys as two PostgreSQL arrays, reusing its buffers. pgx would allocate
+// twice per element of a uuid[].
+type keyArrays struct {
+	ids, events []byte
+}
+
+// encode returns the arrays, which are valid until the next call. The binary format is that of
+// array_recv: dimensions, NULL flag, element type, length and lower bound, followed by the size and
+// value of each element.
+func (k *keyArrays) encode(rows []checkpoint.Pending) (ids, events []byte, format int16) {
+	if rows[0].Row.Text != "" {
+		return k.encodeText(rows)
+	}
+
+	k.ids = appendArray(k.ids[:0], pgtype.Int8OID, len(rows))
+	k.events = appendArray(k.events[:0], pgtype.UUIDOID, len(rows))
+	for i := range rows {
+		row := &rows[i].Row
+		k.ids = binary.BigEndian.AppendUint32(k.ids, 8)
+		k.ids = binary.BigEndian.AppendUint64(k.ids, uint64(row.RowID))
+		k.events = binary.BigEndian.AppendUint32(k.events, uint32(len(row.EventID)))
+		k.events = append(k.events, row.EventID[:]...)
+	}
+
+	return k.ids, k.events, pgx.BinaryFormatCode
+}
+
+// encodeText encodes the keys as array literals, which works for every type.
+func (k *keyArrays) encodeText(rows []checkpoint.Pending) (ids, secondaries []byte, format int16) {
+	k.ids = append(k.ids[:0], '{')
+	k.events = append(k.events[:0], '{')
+	for i := range rows {
+		if i > 0 {
+			k.ids = append(k.ids, ',')
+			k.events = append(k.events, ',')
+		}
+		id, secondary := rows[i].Row.Keys()
+		k.ids = appendText(k.ids, id)
+		k.events = appendText(k.events, secondary)
+	}
+	return append(k.ids, '}'), append(k.events, '}'), pgx.TextFormatCode
+}
+
+func appendArray(dst []byte, element uint32, n int) []byte {
+	for _, word := range [...]uint32{1, 0, element, uint32(n), 1} {
+		dst = binary.BigEndian.AppendUint32(dst, word)
+	}
+	return dst
+}

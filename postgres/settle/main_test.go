@@ -1,0 +1,10 @@
+package settle
+
+import (
+	"os"
+	"testing"
+
+	"walrelay/test/harness"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
