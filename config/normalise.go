@@ -12,7 +12,7 @@ import (
 
 	"walrelay/internal/plain"
 	"walrelay/internal/size"
-	"walrelay/sink"
+	"walrelay/sink/auth"
 )
 
 // normaliseEnv converts an environment to a map of normalised names and values.
@@ -37,7 +37,7 @@ func normaliseEnv(environ []string) map[string]string {
 // normalise strips surrounding whitespace and quotes, except from passwords, and applies the case
 // and size tags.
 func (s Setting) normalise(value string) string {
-	if s.kind == reflect.TypeFor[sink.Secret]() {
+	if s.kind == reflect.TypeFor[auth.Secret]() {
 		return plain.Password(value)
 	}
 

@@ -22,7 +22,7 @@ import (
 	"walrelay/sink/auth"
 )
 
-func secretOf(value string) Secret { return Secret{value: value} }
+func secretOf(value string) auth.Secret { return auth.NewSecret(value, "") }
 
 // Validation reports each mistake with the name of its variable.
 func TestSecurityIsValidated(t *testing.T) {
@@ -38,41 +38,41 @@ func TestSecurityIsValidated(t *testing.T) {
 	text := file("text", "no PEM at all")
 	encrypted := file("encrypted", "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n")
 	for name, c := range map[string]struct {
-		tls  TLSConfig
-		sasl SASLConfig
+		tls  auth.TLSConfig
+		sasl auth.SASLConfig
 		want []string // a substring of each expected error, in order
 	}{
 		"nothing":             {},
-		"tls":                 {tls: TLSConfig{Enabled: true}},
-		"file without tls":    {tls: TLSConfig{CAFile: text}, want: []string{"KAFKA_TLS_CA_FILE has no effect without KAFKA_TLS=true"}},
-		"missing key":         {tls: TLSConfig{Enabled: true, CertFile: text}, want: []string{"KAFKA_TLS_KEY_FILE is not set"}},
-		"missing certificate": {tls: TLSConfig{Enabled: true, KeyFile: text}, want: []string{"KAFKA_TLS_CERT_FILE is not set"}},
-		"no such file":        {tls: TLSConfig{Enabled: true, CAFile: "/nowhere/ca"}, want: []string{"KAFKA_TLS_CA_FILE: the file cannot be read: no such file"}},
-		"no certificates":     {tls: TLSConfig{Enabled: true, CAFile: text}, want: []string{"contains no PEM certificate"}},
-		"invalid pair":        {tls: TLSConfig{Enabled: true, CertFile: text, KeyFile: text}, want: []string{"KAFKA_TLS_KEY_FILE: " + text + " contains no"}},
-		"no verification":     {tls: TLSConfig{Enabled: true, Verify: "none"}, want: []string{`KAFKA_TLS_VERIFY: "none" is unknown`}},
-		"any public CA":       {tls: TLSConfig{Enabled: true, Verify: "ca"}, want: []string{"KAFKA_TLS_VERIFY=ca needs KAFKA_TLS_CA_FILE"}},
-		"missing keytab":      {sasl: SASLConfig{Mechanism: "GSSAPI"}, want: []string{"KAFKA_SASL_KERBEROS_KEYTAB_FILE is not set"}},
-		"keytab alone":        {sasl: SASLConfig{Kerberos: KerberosConfig{KeytabFile: text}}, want: []string{"KEYTAB_FILE has no effect"}},
-		"encrypted key":       {tls: TLSConfig{Enabled: true, CertFile: text, KeyFile: encrypted}, want: []string{"openssl pkey -in " + encrypted}},
-		"old version":         {tls: TLSConfig{Enabled: true, MinVersion: "1.1"}, want: []string{`KAFKA_TLS_MIN_VERSION: "1.1" is unknown`}},
-		"unknown mechanism":   {sasl: SASLConfig{Mechanism: "plain", Username: "u"}, want: []string{`KAFKA_SASL_MECHANISM: "plain" is unknown: use PLAIN`}},
-		"mechanism alone":     {sasl: SASLConfig{Mechanism: "PLAIN"}, want: []string{"KAFKA_SASL_USERNAME is not set", "KAFKA_SASL_PASSWORD is not set"}},
-		"user alone": {sasl: SASLConfig{Username: "u", Password: secretOf("x")},
+		"tls":                 {tls: auth.TLSConfig{Enabled: true}},
+		"file without tls":    {tls: auth.TLSConfig{CAFile: text}, want: []string{"KAFKA_TLS_CA_FILE has no effect without KAFKA_TLS=true"}},
+		"missing key":         {tls: auth.TLSConfig{Enabled: true, CertFile: text}, want: []string{"KAFKA_TLS_KEY_FILE is not set"}},
+		"missing certificate": {tls: auth.TLSConfig{Enabled: true, KeyFile: text}, want: []string{"KAFKA_TLS_CERT_FILE is not set"}},
+		"no such file":        {tls: auth.TLSConfig{Enabled: true, CAFile: "/nowhere/ca"}, want: []string{"KAFKA_TLS_CA_FILE: the file cannot be read: no such file"}},
+		"no certificates":     {tls: auth.TLSConfig{Enabled: true, CAFile: text}, want: []string{"contains no PEM certificate"}},
+		"invalid pair":        {tls: auth.TLSConfig{Enabled: true, CertFile: text, KeyFile: text}, want: []string{"KAFKA_TLS_KEY_FILE: " + text + " contains no"}},
+		"no verification":     {tls: auth.TLSConfig{Enabled: true, Verify: "none"}, want: []string{`KAFKA_TLS_VERIFY: "none" is unknown`}},
+		"any public CA":       {tls: auth.TLSConfig{Enabled: true, Verify: "ca"}, want: []string{"KAFKA_TLS_VERIFY=ca needs KAFKA_TLS_CA_FILE"}},
+		"missing keytab":      {sasl: auth.SASLConfig{Mechanism: "GSSAPI"}, want: []string{"KAFKA_SASL_KERBEROS_KEYTAB_FILE is not set"}},
+		"keytab alone":        {sasl: auth.SASLConfig{Kerberos: auth.KerberosConfig{KeytabFile: text}}, want: []string{"KEYTAB_FILE has no effect"}},
+		"encrypted key":       {tls: auth.TLSConfig{Enabled: true, CertFile: text, KeyFile: encrypted}, want: []string{"openssl pkey -in " + encrypted}},
+		"old version":         {tls: auth.TLSConfig{Enabled: true, MinVersion: "1.1"}, want: []string{`KAFKA_TLS_MIN_VERSION: "1.1" is unknown`}},
+		"unknown mechanism":   {sasl: auth.SASLConfig{Mechanism: "plain", Username: "u"}, want: []string{`KAFKA_SASL_MECHANISM: "plain" is unknown: use PLAIN`}},
+		"mechanism alone":     {sasl: auth.SASLConfig{Mechanism: "PLAIN"}, want: []string{"KAFKA_SASL_USERNAME is not set", "KAFKA_SASL_PASSWORD is not set"}},
+		"user alone": {sasl: auth.SASLConfig{Username: "u", Password: secretOf("x")},
 			want: []string{"KAFKA_SASL_USERNAME has no effect", "KAFKA_SASL_PASSWORD has no effect"}},
-		"user with a token": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", Username: "u", OAuth: OAuthConfig{Token: secretOf("x")}},
+		"user with a token": {sasl: auth.SASLConfig{Mechanism: "OAUTHBEARER", Username: "u", OAuth: auth.OAuthConfig{Token: secretOf("x")}},
 			want: []string{"KAFKA_SASL_USERNAME has no effect with"}},
-		"msk":                {sasl: SASLConfig{Mechanism: "AWS_MSK_IAM"}},
-		"oauth with nothing": {sasl: SASLConfig{Mechanism: "OAUTHBEARER"}, want: []string{"KAFKA_SASL_OAUTH_TOKEN_URL is not set"}},
-		"token and url": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("x"), TokenURL: "https://i/t"}},
+		"msk":                {sasl: auth.SASLConfig{Mechanism: "AWS_MSK_IAM"}},
+		"oauth with nothing": {sasl: auth.SASLConfig{Mechanism: "OAUTHBEARER"}, want: []string{"KAFKA_SASL_OAUTH_TOKEN_URL is not set"}},
+		"token and url": {sasl: auth.SASLConfig{Mechanism: "OAUTHBEARER", OAuth: auth.OAuthConfig{Token: secretOf("x"), TokenURL: "https://i/t"}},
 			want: []string{"are both set"}},
-		"url alone": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{TokenURL: "https://i/t"}},
+		"url alone": {sasl: auth.SASLConfig{Mechanism: "OAUTHBEARER", OAuth: auth.OAuthConfig{TokenURL: "https://i/t"}},
 			want: []string{"KAFKA_SASL_OAUTH_CLIENT_ID is not set", "KAFKA_SASL_OAUTH_CLIENT_SECRET is not set"}},
-		"password in the url": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{TokenURL: "https://u:hunter22@i/t",
+		"password in the url": {sasl: auth.SASLConfig{Mechanism: "OAUTHBEARER", OAuth: auth.OAuthConfig{TokenURL: "https://u:hunter22@i/t",
 			ClientID: "c", ClientSecret: secretOf("x")}}, want: []string{"KAFKA_SASL_OAUTH_TOKEN_URL is not a URL"}},
-		"token with Bearer": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("Bearer hunter22")}},
+		"token with Bearer": {sasl: auth.SASLConfig{Mechanism: "OAUTHBEARER", OAuth: auth.OAuthConfig{Token: secretOf("Bearer hunter22")}},
 			want: []string{"KAFKA_SASL_OAUTH_TOKEN contains whitespace"}},
-		"extension": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("x"), Extensions: map[string]string{"auth": "y"}}},
+		"extension": {sasl: auth.SASLConfig{Mechanism: "OAUTHBEARER", OAuth: auth.OAuthConfig{Token: secretOf("x"), Extensions: map[string]string{"auth": "y"}}},
 			want: []string{`KAFKA_SASL_OAUTH_EXTENSIONS: "auth"`}},
 	} {
 		t.Run(strings.ReplaceAll(name, " ", "-"), func(t *testing.T) {
@@ -92,18 +92,18 @@ func TestSecurityIsValidated(t *testing.T) {
 func TestWarningsAboutClearText(t *testing.T) {
 	for _, c := range []struct {
 		tls  bool
-		sasl SASLConfig
+		sasl auth.SASLConfig
 		want string
 	}{
-		{false, SASLConfig{}, ""},
-		{true, SASLConfig{Mechanism: "PLAIN"}, ""},
-		{false, SASLConfig{Mechanism: "PLAIN"}, "sends the password over the network in clear text"},
-		{false, SASLConfig{Mechanism: "SCRAM-SHA-512"}, "are not encrypted"},
-		{false, SASLConfig{Mechanism: "OAUTHBEARER"}, "sends the token over the network in clear text"},
-		{true, SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{TokenURL: "http://issuer/token"}}, "is not https"},
-		{true, SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{TokenURL: "http://127.0.0.1/token"}}, ""},
+		{false, auth.SASLConfig{}, ""},
+		{true, auth.SASLConfig{Mechanism: "PLAIN"}, ""},
+		{false, auth.SASLConfig{Mechanism: "PLAIN"}, "sends the password over the network in clear text"},
+		{false, auth.SASLConfig{Mechanism: "SCRAM-SHA-512"}, "are not encrypted"},
+		{false, auth.SASLConfig{Mechanism: "OAUTHBEARER"}, "sends the token over the network in clear text"},
+		{true, auth.SASLConfig{Mechanism: "OAUTHBEARER", OAuth: auth.OAuthConfig{TokenURL: "http://issuer/token"}}, "is not https"},
+		{true, auth.SASLConfig{Mechanism: "OAUTHBEARER", OAuth: auth.OAuthConfig{TokenURL: "http://127.0.0.1/token"}}, ""},
 	} {
-		got := strings.Join(Config{TLS: TLSConfig{Enabled: c.tls}, SASL: c.sasl}.Warnings(), "\n")
+		got := strings.Join(Config{TLS: auth.TLSConfig{Enabled: c.tls}, SASL: c.sasl}.Warnings(), "\n")
 		if c.want == "" && got != "" || !strings.Contains(got, c.want) {
 			t.Errorf("%+v: %q, want %q", c, got, c.want)
 		}
@@ -112,7 +112,7 @@ func TestWarningsAboutClearText(t *testing.T) {
 
 func TestSecretsAreRedacted(t *testing.T) {
 	cfg := Config{
-		SASL: SASLConfig{Mechanism: "PLAIN", Password: secretOf("hunter22"), OAuth: OAuthConfig{Token: secretOf("hunter22"), ClientSecret: secretOf("hunter22")}},
+		SASL: auth.SASLConfig{Mechanism: "PLAIN", Password: secretOf("hunter22"), OAuth: auth.OAuthConfig{Token: secretOf("hunter22"), ClientSecret: secretOf("hunter22")}},
 	}
 
 	var out bytes.Buffer
@@ -149,7 +149,7 @@ func TestRecordsSurviveAnAuthFailure(t *testing.T) {
 // missingKeytabError returns the error of a mechanism that cannot obtain its credentials.
 func missingKeytabError(t *testing.T) error {
 	t.Helper()
-	opts, err := Config{SASL: SASLConfig{Mechanism: "GSSAPI"}}.Connect(slog.New(slog.DiscardHandler))
+	opts, err := Config{SASL: auth.SASLConfig{Mechanism: "GSSAPI"}}.Connect(slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,7 +170,7 @@ func TestAuthFailureStopsTheRelay(t *testing.T) {
 		refusal := fmt.Errorf("%w: no", kerr.SaslAuthenticationFailed)
 		var log bytes.Buffer
 		start := func() *connectivity {
-			return newConnectivity(&Config{SASL: SASLConfig{Mechanism: "PLAIN"}}, slog.New(slog.NewTextHandler(&log, nil)))
+			return newConnectivity(&Config{SASL: auth.SASLConfig{Mechanism: "PLAIN"}}, slog.New(slog.NewTextHandler(&log, nil)))
 		}
 
 		ended := func(r *connectivity) error {

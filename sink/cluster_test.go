@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/plugin/kprom"
 
 	"walrelay/router"
+	"walrelay/sink/auth"
 )
 
 func TestBrokersOfTwoClustersAreRefused(t *testing.T) {
@@ -130,12 +131,12 @@ func TestHangingAddressIsLeftOutByEveryClient(t *testing.T) {
 	t.Parallel()
 	t.Run("plaintext", func(t *testing.T) {
 		t.Parallel()
-		checkHangingAddress(t, startFake(t), TLSConfig{})
+		checkHangingAddress(t, startFake(t), auth.TLSConfig{})
 	})
 
 	t.Run("TLS", func(t *testing.T) { // the client then hangs in its dialer, and not in a request
 		t.Parallel()
-		secure := TLSConfig{Enabled: true}
+		secure := auth.TLSConfig{Enabled: true}
 		k := startFake(t, kfake.ListenFn(func(network, address string) (net.Listener, error) {
 			listener, err := net.Listen(network, address)
 			if err == nil {
@@ -147,7 +148,7 @@ func TestHangingAddressIsLeftOutByEveryClient(t *testing.T) {
 	})
 }
 
-func checkHangingAddress(t *testing.T, k *kafka, secure TLSConfig) {
+func checkHangingAddress(t *testing.T, k *kafka, secure auth.TLSConfig) {
 	hanging := func(c *Config) {
 		c.Brokers = []string{silentAddress(t), k.brokers[0]}
 		c.TLS = secure

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/router"
+	"walrelay/sink/auth"
 	"walrelay/test/harness/refusing"
 )
 
@@ -71,7 +72,7 @@ func TestAutoCompressesOnlyLargeBatches(t *testing.T) {
 
 func TestEventHubsAcceptsTheDefaultCodec(t *testing.T) {
 	t.Parallel()
-	sasl := SASLConfig{Mechanism: "PLAIN", Username: "$ConnectionString", Password: secretOf("secret")}
+	sasl := auth.SASLConfig{Mechanism: "PLAIN", Username: "$ConnectionString", Password: secretOf("secret")}
 	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.EnableSASL(), kfake.Superuser("PLAIN", sasl.Username, "secret"))
 	if err != nil {
 		t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"walrelay/sink/registry"
 	"walrelay/sink/topicdelay"
 )
 
@@ -37,13 +38,13 @@ func TestDeniedSubjectDiffersFromAFailedRegistry(t *testing.T) {
 		}))
 		t.Cleanup(server.Close)
 
-		r := openRegistry(t, Schemas{URL: server.URL})
-		if err := r.check(t, "orders"); err != nil {
+		r := openRegistry(t, registry.Config{URL: server.URL})
+		if err := checkTopic(t, r, "orders"); err != nil {
 			t.Fatal(err)
 		}
 
 		failing.Store(true)
-		if err := r.check(t, "invoices"); err == nil || r.deniesOnlySome(t.Context(), err) != c.want {
+		if err := checkTopic(t, r, "invoices"); err == nil || r.DeniesOnlySome(t.Context(), err) != c.want {
 			t.Errorf("%s: want %t for %v", name, c.want, err)
 		}
 	}

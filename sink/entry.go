@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/router"
+	"walrelay/sink/registry"
 )
 
 // An Entry holds one record. The caller of Acquire owns it until Produce returns nil, then kgo
@@ -36,11 +37,11 @@ type Entry struct {
 	number     int64       // in the generation, from 1; 0 for a trial
 
 	queuedAt    time.Time
-	recordName  []byte         // see Schemas.AppendRecordName
-	schema      *schema        // set by selectSchema
-	payload     []byte         // Record.Value before prepare serialized it
-	encoded     []byte         // buffer for an Avro or Protobuf value
-	contentType *router.Header // the header that prepare changed, if any
+	recordName  []byte           // see Schemas.AppendRecordName
+	schema      *registry.Schema // set by selectSchema
+	payload     []byte           // Record.Value before prepare serialized it
+	encoded     []byte           // buffer for an Avro or Protobuf value
+	contentType *router.Header   // the header that prepare changed, if any
 
 	next    *Entry // link in the pool's list
 	charged int64  // bytes that the pool counts as in flight for this entry

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sr"
 
 	"walrelay/internal/textscan"
+	"walrelay/sink/registry"
 	"walrelay/sink/registry/serde"
 )
 
@@ -48,11 +49,11 @@ func (e *Entry) unprepare() {
 }
 
 // serialize converts a JSON value to the Confluent wire format.
-func (e *Entry) serialize(s *schema) error {
+func (e *Entry) serialize(s *registry.Schema) error {
 	switch {
-	case s.reason != nil:
-		return &RowError{e.Record.Topic, NoSchema, s.reason}
-	case s.encoder != nil:
+	case s.Reason != nil:
+		return &RowError{e.Record.Topic, NoSchema, s.Reason}
+	case s.Encoder != nil:
 		return e.encode(s)
 	}
 
@@ -61,20 +62,20 @@ func (e *Entry) serialize(s *schema) error {
 			errors.New("the value is neither JSON nor in the Confluent wire format: correct the payload, or unset ROUTER_SCHEMA_REGISTRY_URL")}
 	}
 
-	if s.validator != nil {
-		if err := s.validate(e.payload); err != nil {
+	if s.Validator != nil {
+		if err := s.Validate(e.payload); err != nil {
 			return e.schemaMismatch(s, err)
 		}
 	}
 
-	e.Record.Frame(s.prefix[:])
+	e.Record.Frame(s.Prefix[:])
 	return nil
 }
 
 // encode replaces the value with its Avro or Protobuf encoding, and updates a JSON content type.
-func (e *Entry) encode(s *schema) (err error) {
+func (e *Entry) encode(s *registry.Schema) (err error) {
 	limit := int(e.p.cfg.MaxMessageBytes)
-	e.encoded, err = s.encoder.Append(append(e.encoded[:0], s.prefix[:]...), e.payload, limit)
+	e.encoded, err = s.Encoder.Append(append(e.encoded[:0], s.Prefix[:]...), e.payload, limit)
 	if errors.Is(err, serde.ErrTooLarge) {
 		return &RowError{e.Record.Topic, TooLarge,
 			fmt.Errorf("the encoded value exceeds KAFKA_MAX_MESSAGE_BYTES (%d): raise it, and the topic's max.message.bytes if that is lower", limit)}
@@ -87,7 +88,7 @@ func (e *Entry) encode(s *schema) (err error) {
 	for i := range e.Record.Headers {
 		if h := &e.Record.Headers[i]; string(h.Value) == string(jsonContentType) && strings.EqualFold(h.Key, "content-type") {
 			e.contentType = h
-			h.Value = contentTypes[s.typ]
+			h.Value = contentTypes[s.Type]
 			break
 		}
 	}
@@ -95,7 +96,7 @@ func (e *Entry) encode(s *schema) (err error) {
 	return nil
 }
 
-func (e *Entry) schemaMismatch(s *schema, err error) error {
+func (e *Entry) schemaMismatch(s *registry.Schema, err error) error {
 	return &RowError{e.Record.Topic, NoSchema,
-		fmt.Errorf("the value does not match schema %d: %w: correct the payload, or register a version that accepts it", s.id, err)}
+		fmt.Errorf("the value does not match schema %d: %w: correct the payload, or register a version that accepts it", s.ID, err)}
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/sink/registry"
 )
 
 // orderPrefix is the wire format prefix of orderSchema.
@@ -16,10 +18,10 @@ const orderPrefix = "\x00\x00\x00\x01\x02"
 func TestQueuedRecordsAreSerializedAndValidated(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "orders"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	queued := make(chan struct{})
 	r.Intercept(func(http.ResponseWriter, *http.Request) bool { <-queued; return false })
-	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Check: true} })
+	p := start(t, k, func(c *Config) { c.Schemas = registry.Config{URL: r.URL(), Check: true} })
 	p.mustQueue(0, "orders", "k", `{"id": 1}`)
 	p.mustQueue(1, "orders", "k", `{"sum": 2}`)
 	p.mustQueue(2, "orders", "k", `{"id": 3}`)
@@ -43,10 +45,10 @@ func TestQueuedRecordsAreSerializedAndValidated(t *testing.T) {
 func TestTrialRecordIsSerializedOnce(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "orders"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.TopicAuthorizationFailed, Count: 2})
 
-	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Check: true} })
+	p := start(t, k, func(c *Config) { c.Schemas = registry.Config{URL: r.URL(), Check: true} })
 	for token := uint64(0); ; token++ {
 		p.mustQueue(token, "orders", "k", `{"id": 1}`)
 		if p.acks.wait(t, int(token)+1)[token] == nil {

@@ -19,14 +19,16 @@ import (
 	"github.com/twmb/franz-go/pkg/sr"
 
 	"walrelay/router"
+	"walrelay/sink/auth"
+	"walrelay/sink/registry"
 	"walrelay/test/harness"
 )
 
 const schemaResponse = `{"id": 7, "version": 1, "schemaType": "JSON", "schema": "{}"}`
 
-func openRegistry(t *testing.T, cfg Schemas) *Registry {
+func openRegistry(t *testing.T, cfg registry.Config) *registry.Client {
 	t.Helper()
-	r, err := NewRegistry(cfg, slog.New(slog.DiscardHandler))
+	r, err := registry.New(cfg, slog.New(slog.DiscardHandler))
 	if err = errors.Join(append(cfg.Validate(), err)...); err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +46,7 @@ func TestRegistryErrorsAreRetried(t *testing.T) {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
 			k := startFake(t, kfake.SeedTopics(1, "orders"))
-			r := registry(t)
+			r := fakeRegistry(t)
 			var requests atomic.Int32
 			r.Intercept(func(w http.ResponseWriter, _ *http.Request) bool {
 				failing := requests.Add(1) <= 3
@@ -63,7 +65,7 @@ func TestRegistryErrorsAreRetried(t *testing.T) {
 	}
 }
 
-func (r *Registry) check(t *testing.T, topic string) error {
+func checkTopic(t *testing.T, r *registry.Client, topic string) error {
 	_, err := r.SchemaType(t.Context(), topic, "")
 	return err
 }
@@ -81,7 +83,7 @@ func (r *running) backdate(topic string, by time.Duration) {
 func TestSchemaRefresh(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "orders"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	var failures atomic.Int32
 	r.Intercept(func(w http.ResponseWriter, _ *http.Request) bool {
 		failing := failures.Add(-1) >= 0
@@ -94,7 +96,7 @@ func TestSchemaRefresh(t *testing.T) {
 	register := func(id int, field string) {
 		r.SeedSchema("orders-value", id, id, sr.Schema{Schema: fmt.Sprintf(`{"required": [%q]}`, field), Type: sr.TypeJSON})
 	}
-	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Check: true, Refresh: time.Hour} })
+	p := start(t, k, func(c *Config) { c.Schemas = registry.Config{URL: r.URL(), Check: true, Refresh: time.Hour} })
 	p.send(0, "orders", "k", `{"id": 1}`)
 
 	register(3, "id")
@@ -134,7 +136,7 @@ func TestRegistryFailoverAndCredentials(t *testing.T) {
 	}
 
 	urls := []string{address("key:12/a+b,c@d%#@", "12/a+b,c@d%#", 503), address("key:a%2Fb@", "a/b", 404), address("", "a/b", 200)}
-	if err := openRegistry(t, Schemas{URL: strings.Join(urls, ", "), Subject: "shop.{topic}"}).check(t, "orders"); err != nil {
+	if err := checkTopic(t, openRegistry(t, registry.Config{URL: strings.Join(urls, ", "), Subject: "shop.{topic}"}), "orders"); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -150,12 +152,12 @@ func TestRegistryHeaders(t *testing.T) {
 	}))
 	defer s.Close()
 
-	cfg := Schemas{URL: s.URL, Token: Secret{value: "token"}}
-	if err := openRegistry(t, cfg).check(t, "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_HEADERS") {
+	cfg := registry.Config{URL: s.URL, Token: auth.NewSecret("token", "")}
+	if err := checkTopic(t, openRegistry(t, cfg), "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_HEADERS") {
 		t.Errorf("without headers: %v", err)
 	}
 	cfg.Headers = "target-sr-cluster=lsrc-1, Confluent-Identity-Pool-Id = pool=2"
-	if err := openRegistry(t, cfg).check(t, "t"); err != nil {
+	if err := checkTopic(t, openRegistry(t, cfg), "t"); err != nil {
 		t.Errorf("with headers: %v", err)
 	}
 }
@@ -186,53 +188,17 @@ func TestRegistryMutualTLSAndToken(t *testing.T) {
 	defer s.Close()
 
 	_, _ = x509.SystemCertPool() // on a busy machine, the first load of the system's CAs could use up the request's timeout
-	if err := openRegistry(t, Schemas{URL: s.URL}).check(t, "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_CA_FILE") {
+	if err := checkTopic(t, openRegistry(t, registry.Config{URL: s.URL}), "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_CA_FILE") {
 		t.Errorf("unknown CA: %v", err)
 	}
 
-	token := Secret{value: "expired", path: filepath.Join(t.TempDir(), "token")}
-	r := openRegistry(t, Schemas{URL: s.URL, CAFile: ca.File, CertFile: client.CertFile, KeyFile: client.KeyFile, Token: token})
-	if err := fmt.Sprint(r.check(t, "t")); !strings.Contains(err, "HTTP 401") || strings.Contains(err, "expired") {
+	tokenFile := filepath.Join(t.TempDir(), "token")
+	token := auth.NewSecret("expired", tokenFile)
+	r := openRegistry(t, registry.Config{URL: s.URL, CAFile: ca.File, CertFile: client.CertFile, KeyFile: client.KeyFile, Token: token})
+	if err := fmt.Sprint(checkTopic(t, r, "t")); !strings.Contains(err, "HTTP 401") || strings.Contains(err, "expired") {
 		t.Errorf("old token: %v", err)
 	}
-	if err := errors.Join(os.WriteFile(token.path, []byte("rotated\n"), 0o600), r.check(t, "t")); err != nil {
+	if err := errors.Join(os.WriteFile(tokenFile, []byte("rotated\n"), 0o600), checkTopic(t, r, "t")); err != nil {
 		t.Errorf("new token: %v", err)
-	}
-}
-
-func TestSchemaDraftsAndReferences(t *testing.T) {
-	t.Parallel()
-	fake := registry(t)
-	ref := func(name, subject string) []sr.SchemaReference {
-		return []sr.SchemaReference{{Name: name, Subject: subject, Version: 1}}
-	}
-
-	fake.SeedSchema("amount", 1, 20, sr.Schema{Type: sr.TypeJSON, Schema: `{"type": "number"}`})
-	fake.SeedSchema("money", 1, 21, sr.Schema{Type: sr.TypeJSON, Schema: `{"$ref": "amount.json"}`, References: ref("amount.json", "amount")})
-	r := openRegistry(t, Schemas{URL: fake.URL(), Check: true})
-	for _, root := range []sr.Schema{
-		{Schema: `{"items": [{"type": "number"}]}`},
-		{Schema: `{"$schema": "https://json-schema.org/draft/2020-12/schema", "prefixItems": [{"type": "number"}]}`},
-		{Schema: `{"items": {"$ref": "types/money.json"}}`, References: ref("types/money.json", "money")},
-		{Schema: `{"$id": "` + fake.URL() + `/a/order.json", "items": {"$ref": "money.json"}}`, References: ref("money.json", "money")},
-		{Schema: `{"items": {"$ref": "urn:shop:amount"}}`, References: ref("urn:shop:amount", "amount")},
-	} {
-		validator, err := r.compile(t.Context(), "s", sr.SubjectSchema{Schema: root})
-		if err != nil {
-			t.Errorf("%s: %v", root.Schema, err)
-			continue
-		}
-		if s := (schema{validator: validator}); s.validate([]byte(`[1]`)) != nil || s.validate([]byte(`["1"]`)) == nil {
-			t.Errorf("%s does not accept exactly the number", root.Schema)
-		}
-	}
-
-	for _, root := range []sr.Schema{
-		{Schema: `{"$ref": "a.json"}`, References: ref("a.json", "missing")},
-		{Schema: `{"$ref": "` + fake.URL() + `/subjects/amount/versions/1/schema"}`}, // not a registered reference
-	} {
-		if _, err := r.compile(t.Context(), "s", sr.SubjectSchema{Schema: root}); !errors.Is(err, ErrNoSchema) {
-			t.Errorf("%s: %v, want ErrNoSchema", root.Schema, err)
-		}
 	}
 }

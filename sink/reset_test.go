@@ -17,6 +17,8 @@ import (
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/sink/auth"
 )
 
 // The environment of the process that TestAbandonedRequestIsDiscarded starts.
@@ -103,7 +105,7 @@ func withTLS(t *testing.T, plain net.Listener) (net.Listener, string) {
 // its input it closes the connection, or kills its process if the input says so.
 func sendUntilEndOfInput(t *testing.T, broker, caFile string) {
 	cfg := testConfig([]string{broker})
-	cfg.TLS = TLSConfig{Enabled: caFile != "", CAFile: caFile}
+	cfg.TLS = auth.TLSConfig{Enabled: caFile != "", CAFile: caFile}
 	p, err := New(cfg, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)

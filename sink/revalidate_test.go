@@ -72,7 +72,7 @@ func TestRetryDuringTopicLookup(t *testing.T) {
 // The retry is requested while the reload that follows a mismatch returns the old schema.
 func TestRetryDuringSchemaLookup(t *testing.T) {
 	k := startFake(t, kfake.SeedTopics(1, "avro"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	r.SeedSchema("avro-value", 2, 10, sr.Schema{Schema: `"long"`, Type: sr.TypeAvro})
 	p := start(t, k, func(c *Config) { c.Schemas.URL = r.URL() })
 	var lookups atomic.Int32

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/sr"
+
+	"walrelay/sink/registry"
 )
 
 // contextRegistry imitates Confluent's registry with a context ".shop". Subjects and ids in the
@@ -68,8 +70,8 @@ func TestReferencesAndIDsBelongToTheSubjectsContext(t *testing.T) {
 	const payload, want = `{"status": "PAID", "price": {"currency": "EUR"}}`, "\x02\x04"
 	url := contextRegistry(t)
 	for _, subject := range []string{":.shop:{topic}-value", "{topic}-value"} {
-		s, err := openRegistry(t, Schemas{URL: url, Subject: subject}).lookup(t.Context(), "orders", "", nil)
-		if err != nil || s.reason != nil {
+		s, err := openRegistry(t, registry.Config{URL: url, Subject: subject}).Lookup(t.Context(), "orders", "", nil)
+		if err != nil || s.Reason != nil {
 			t.Fatalf("%s: %+v, %v", subject, s, err)
 		}
 		if got, err := s.encoder.Append(nil, []byte(payload), 100); string(got) != want {
@@ -77,9 +79,9 @@ func TestReferencesAndIDsBelongToTheSubjectsContext(t *testing.T) {
 		}
 	}
 
-	r := openRegistry(t, Schemas{URL: url, Subject: ":.shop:{topic}-value", Check: true})
-	s, err := r.lookup(t.Context(), "json", "", nil)
-	if err != nil || s.reason != nil || s.validate([]byte(`1`)) != nil {
+	r := openRegistry(t, registry.Config{URL: url, Subject: ":.shop:{topic}-value", Check: true})
+	s, err := r.Lookup(t.Context(), "json", "", nil)
+	if err != nil || s.Reason != nil || s.Validate([]byte(`1`)) != nil {
 		t.Errorf("JSON Schema: %+v, %v; want a schema that accepts a number", s, err)
 	}
 
@@ -92,8 +94,8 @@ func TestReferencesAndIDsBelongToTheSubjectsContext(t *testing.T) {
 	}
 
 	// The audit must fail, rather than count the records as mismatched.
-	_, err = openRegistry(t, Schemas{URL: url, Subject: ":.{topic}:value"}).EncoderByID(t.Context(), 7, "")
-	if err == nil || errors.Is(err, ErrNoSchema) {
+	_, err = openRegistry(t, registry.Config{URL: url, Subject: ":.{topic}:value"}).EncoderByID(t.Context(), 7, "")
+	if err == nil || errors.Is(err, registry.ErrNoSchema) {
 		t.Errorf("a context for each topic: %v", err)
 	}
 }

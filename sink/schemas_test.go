@@ -13,13 +13,15 @@ import (
 	"github.com/twmb/franz-go/pkg/sr/srfake"
 
 	"walrelay/router"
+	"walrelay/sink/auth"
+	"walrelay/sink/registry"
 )
 
 const orderSchema = `{"type": "object", "required": ["id"], "properties": {"id": {"type": "integer"}, ` +
 	`"lines": {"type": "array", "items": {"type": "object", "required": ["sku"]}}}}`
 
-// registry starts a mock schema registry.
-func registry(t *testing.T) *srfake.Registry {
+// fakeRegistry starts a mock schema registry.
+func fakeRegistry(t *testing.T) *srfake.Registry {
 	r := srfake.New()
 	t.Cleanup(r.Close)
 	r.SeedSchema("orders-value", 1, 7, sr.Schema{Schema: `{"type": "object"}`, Type: sr.TypeJSON})
@@ -30,9 +32,9 @@ func registry(t *testing.T) *srfake.Registry {
 
 func TestValuesUseWireFormat(t *testing.T) {
 	k := startFake(t, kfake.SeedTopics(1, "orders", "avro", "others"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	for _, check := range []bool{false, true} {
-		p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Check: check} })
+		p := start(t, k, func(c *Config) { c.Schemas = registry.Config{URL: r.URL(), Check: check} })
 		for token, c := range []struct {
 			topic, value string // "-" means NULL
 			want         string
@@ -87,7 +89,7 @@ func TestValuesUseWireFormat(t *testing.T) {
 
 func TestRetryUsesNewSchemaAtOnce(t *testing.T) {
 	k := startFake(t, kfake.SeedTopics(1, "avro"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	p := start(t, k, func(c *Config) { c.Schemas.URL = r.URL() })
 	if err := p.try(0, router.Record{Topic: "avro", Value: []byte("1")}); Classify(err) != Row {
 		t.Fatalf("a number for a string schema: error %v, want a row error", err)
@@ -106,7 +108,7 @@ func TestRetryUsesNewSchemaAtOnce(t *testing.T) {
 // Events wait while the registry is unavailable, and are published when it recovers.
 func TestRegistryOutage(t *testing.T) {
 	k := startFake(t, kfake.SeedTopics(1, "orders"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	away := make(chan struct{})
 	r.Intercept(func(w http.ResponseWriter, _ *http.Request) bool {
 		select {
@@ -137,31 +139,31 @@ func TestRegistryOutage(t *testing.T) {
 
 func TestRegistryConfig(t *testing.T) {
 	for _, c := range []struct {
-		of   Schemas
+		of   registry.Config
 		want string
 	}{
-		{Schemas{}, ""},
-		{Schemas{URL: "https://u:secret@a:8081/path,http://b"}, ""},
-		{Schemas{Check: true}, "ROUTER_SCHEMA_CHECK needs"},
-		{Schemas{URL: "registry:8081"}, "ROUTER_SCHEMA_REGISTRY_URL is not a valid address"},
-		{Schemas{URL: "http://u:secret@"}, "is not a valid address"},
-		{Schemas{URL: "http://a:8081,b:8081"}, "is not a valid address"},
-		{Schemas{URL: "https://u:secret@a", Token: Secret{value: "secret"}}, "conflicts with the credentials"},
-		{Schemas{URL: "https://a", CertFile: "relay.pem"}, "ROUTER_SCHEMA_REGISTRY_KEY_FILE is not set"},
-		{Schemas{URL: "http://a", CAFile: "ca.pem"}, "does not use TLS"},
-		{Schemas{Headers: "a=b"}, "ROUTER_SCHEMA_REGISTRY_HEADERS needs"},
-		{Schemas{URL: "http://a", Headers: "Authorization=ApiKey secret"}, ""},
-		{Schemas{URL: "http://u:p@a", Headers: "authorization=ApiKey secret"}, "Authorization conflicts"},
-		{Schemas{URL: "http://a", Headers: "a=b,Key: secret"}, "item 2 is not a header"},
-		{Schemas{URL: "http://a", Headers: "a=secret\r\nb=c"}, "item 1 is not a header"},
-		{Schemas{URL: "http://a", Headers: "a="}, "item 1 is not a header"},
-		{Schemas{URL: "http://a", Headers: "host=b"}, "cannot set Host"},
-		{Schemas{URL: "http://a", Subject: "{key}"}, "unknown placeholder"},
-		{Schemas{URL: "http://a", Record: "shop.{type}"}, "is not a record name"},
-		{Schemas{URL: "http://a", Version: "0"}, "is not a version"},
-		{Schemas{URL: "http://a", Version: "a=1,a=2"}, "conflicts"},
-		{Schemas{Version: "1"}, "ROUTER_SCHEMA_VERSION needs"},
-		{Schemas{URL: "http://a", Refresh: time.Millisecond}, "out of range"},
+		{registry.Config{}, ""},
+		{registry.Config{URL: "https://u:secret@a:8081/path,http://b"}, ""},
+		{registry.Config{Check: true}, "ROUTER_SCHEMA_CHECK needs"},
+		{registry.Config{URL: "registry:8081"}, "ROUTER_SCHEMA_REGISTRY_URL is not a valid address"},
+		{registry.Config{URL: "http://u:secret@"}, "is not a valid address"},
+		{registry.Config{URL: "http://a:8081,b:8081"}, "is not a valid address"},
+		{registry.Config{URL: "https://u:secret@a", Token: auth.NewSecret("secret", "")}, "conflicts with the credentials"},
+		{registry.Config{URL: "https://a", CertFile: "relay.pem"}, "ROUTER_SCHEMA_REGISTRY_KEY_FILE is not set"},
+		{registry.Config{URL: "http://a", CAFile: "ca.pem"}, "does not use TLS"},
+		{registry.Config{Headers: "a=b"}, "ROUTER_SCHEMA_REGISTRY_HEADERS needs"},
+		{registry.Config{URL: "http://a", Headers: "Authorization=ApiKey secret"}, ""},
+		{registry.Config{URL: "http://u:p@a", Headers: "authorization=ApiKey secret"}, "Authorization conflicts"},
+		{registry.Config{URL: "http://a", Headers: "a=b,Key: secret"}, "item 2 is not a header"},
+		{registry.Config{URL: "http://a", Headers: "a=secret\r\nb=c"}, "item 1 is not a header"},
+		{registry.Config{URL: "http://a", Headers: "a="}, "item 1 is not a header"},
+		{registry.Config{URL: "http://a", Headers: "host=b"}, "cannot set Host"},
+		{registry.Config{URL: "http://a", Subject: "{key}"}, "unknown placeholder"},
+		{registry.Config{URL: "http://a", Record: "shop.{type}"}, "is not a record name"},
+		{registry.Config{URL: "http://a", Version: "0"}, "is not a version"},
+		{registry.Config{URL: "http://a", Version: "a=1,a=2"}, "conflicts"},
+		{registry.Config{Version: "1"}, "ROUTER_SCHEMA_VERSION needs"},
+		{registry.Config{URL: "http://a", Refresh: time.Millisecond}, "out of range"},
 	} {
 		errs := c.of.Validate()
 		if (len(errs) > 0) != (c.want != "") || len(errs) > 0 && (!strings.Contains(errs[0].Error(), c.want) || strings.Contains(fmt.Sprint(errs), "secret")) {

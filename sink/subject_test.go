@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sr"
 
 	"walrelay/router"
+	"walrelay/sink/registry"
 )
 
 func avroRecord(name string) sr.Schema {
@@ -26,7 +27,7 @@ func typedRecord(eventType, value string) router.Record {
 
 func TestSubjectStrategiesAndVersions(t *testing.T) {
 	t.Parallel()
-	r := registry(t)
+	r := fakeRegistry(t)
 	r.SeedSchema("t-value", 1, 1, avroRecord("Old"))
 	r.SeedSchema("t-value", 2, 2, avroRecord("New"))
 	r.SeedSchema("shop.Paid", 1, 3, avroRecord("shop.Paid"))
@@ -36,23 +37,23 @@ func TestSubjectStrategiesAndVersions(t *testing.T) {
 		References: []sr.SchemaReference{{Name: "Old", Subject: "t-value", Version: 1}, {Name: "shop.Paid", Subject: "shop.Paid", Version: 1}}})
 
 	for _, c := range []struct {
-		cfg           Schemas
+		cfg           registry.Config
 		eventType     string
 		want, wantErr string // want starts at the last byte of the schema id
 	}{
-		{Schemas{}, "Paid", "\x02\x02", ""},
-		{Schemas{Version: "1"}, "Paid", "\x01\x02", ""},
-		{Schemas{Version: "9, t-value=1"}, "Paid", "\x01\x02", ""},
-		{Schemas{Version: "other=1"}, "Paid", "\x02\x02", ""},
-		{Schemas{Version: "3"}, "Paid", "", "version 3 of subject t-value"},
-		{Schemas{Subject: "{record}", Record: "{aggregate_type}.{event_type}"}, "Paid", "\x03\x02", ""},
-		{Schemas{Subject: "{topic}-{record}"}, "Paid", "\x04\x02", ""},
-		{Schemas{Subject: "{topic}-{record}"}, "Lost", "", "subject t-Lost is not in"},
-		{Schemas{Subject: "{record}"}, "a/b", "", "not a valid record name"},
-		{Schemas{Subject: "proto", Record: "{event_type}"}, "Paid", "\x05\x02\x02\x08\x01", ""},
-		{Schemas{Subject: "proto", Record: "{event_type}"}, "Lost", "", `no message "Lost"`},
-		{Schemas{Subject: "proto", Record: "{event_type}"}, "", "", "not a valid record name"},
-		{Schemas{Subject: "union", Record: "{event_type}"}, "Paid", "\x06\x02\x02", ""},
+		{registry.Config{}, "Paid", "\x02\x02", ""},
+		{registry.Config{Version: "1"}, "Paid", "\x01\x02", ""},
+		{registry.Config{Version: "9, t-value=1"}, "Paid", "\x01\x02", ""},
+		{registry.Config{Version: "other=1"}, "Paid", "\x02\x02", ""},
+		{registry.Config{Version: "3"}, "Paid", "", "version 3 of subject t-value"},
+		{registry.Config{Subject: "{record}", Record: "{aggregate_type}.{event_type}"}, "Paid", "\x03\x02", ""},
+		{registry.Config{Subject: "{topic}-{record}"}, "Paid", "\x04\x02", ""},
+		{registry.Config{Subject: "{topic}-{record}"}, "Lost", "", "subject t-Lost is not in"},
+		{registry.Config{Subject: "{record}"}, "a/b", "", "not a valid record name"},
+		{registry.Config{Subject: "proto", Record: "{event_type}"}, "Paid", "\x05\x02\x02\x08\x01", ""},
+		{registry.Config{Subject: "proto", Record: "{event_type}"}, "Lost", "", `no message "Lost"`},
+		{registry.Config{Subject: "proto", Record: "{event_type}"}, "", "", "not a valid record name"},
+		{registry.Config{Subject: "union", Record: "{event_type}"}, "Paid", "\x06\x02\x02", ""},
 	} {
 		t.Run("", func(t *testing.T) {
 			k := startFake(t, kfake.SeedTopics(1, "t"))
@@ -71,7 +72,7 @@ func TestSubjectStrategiesAndVersions(t *testing.T) {
 func TestRecordNameQueuedDuringLookup(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	r.SeedSchema("A", 1, 1, avroRecord("A"))
 	r.SeedSchema("B", 1, 2, avroRecord("B"))
 	started := make(chan struct{})
@@ -79,7 +80,7 @@ func TestRecordNameQueuedDuringLookup(t *testing.T) {
 	block := sync.OnceFunc(func() { close(started); <-queued })
 	r.Intercept(func(http.ResponseWriter, *http.Request) bool { block(); return false })
 
-	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Subject: "{record}"} })
+	p := start(t, k, func(c *Config) { c.Schemas = registry.Config{URL: r.URL(), Subject: "{record}"} })
 	for token, name := range []string{"A", "B", "A"} {
 		e := p.Acquire()
 		e.Record = typedRecord(name, `{"n": 1}`)
@@ -100,11 +101,11 @@ func TestRecordNameQueuedDuringLookup(t *testing.T) {
 func TestMismatchRefreshesOnceThenNamesTheField(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t"))
-	r := registry(t)
+	r := fakeRegistry(t)
 	r.SeedSchema("t-value", 1, 1, avroRecord("A"))
 	var requests atomic.Int32
 	r.Intercept(func(http.ResponseWriter, *http.Request) bool { requests.Add(1); return false })
-	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Refresh: time.Hour} })
+	p := start(t, k, func(c *Config) { c.Schemas = registry.Config{URL: r.URL(), Refresh: time.Hour} })
 	p.send(0, "t", "k", `{"n": 1}`)
 	err := p.try(1, typedRecord("A", `{"n": 1, "extra": 2}`))
 	if Classify(err) != Row || !strings.Contains(err.Error(), `"/extra"`) || requests.Load() != 2 {

@@ -19,6 +19,7 @@ import (
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/table"
 	"walrelay/sink"
+	"walrelay/sink/registry"
 )
 
 // The intervals between checks for dead letters to copy to RELAY_DEAD_LETTER_TOPIC.
@@ -58,8 +59,8 @@ func newCopier(o Options) *copier {
 	o.Registry.MustRegister(c.failures.count, c.copied)
 	o.Kafka.Transactional = false
 	o.Kafka.Linger = 0
-	o.Kafka.Schemas = sink.Schemas{} // no schema registry: a mismatch may have caused the dead letter
-	o.Kafka.UnknownTopicWait = 0     // fail at once; the rows stay in the dead-letter table
+	o.Kafka.Schemas = registry.Config{} // no schema registry: a mismatch may have caused the dead letter
+	o.Kafka.UnknownTopicWait = 0        // fail at once; the rows stay in the dead-letter table
 	o.Kafka.TopicConfig = DeadLetterTopicConfig(o.Kafka.TopicConfig)
 	c.newSink = func() (*sink.Producer, error) {
 		return sink.New(o.Kafka, prometheus.NewRegistry(), o.Log.With("client", "dead-letter topic"), o.KafkaOpts...)

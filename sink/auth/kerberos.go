@@ -16,9 +16,9 @@ import (
 
 // KerberosConfig configures GSSAPI.
 type KerberosConfig struct {
-	KeytabFile  string
-	ServiceName string
-	ConfigFile  string
+	KeytabFile  string `env:"KAFKA_SASL_KERBEROS_KEYTAB_FILE" doc:"Keytab for GSSAPI. It is reloaded for each new connection."`
+	ServiceName string `env:"KAFKA_SASL_KERBEROS_SERVICE_NAME" doc:"First part of the brokers' principals, their sasl.kerberos.service.name; kafka if empty."`
+	ConfigFile  string `env:"KRB5_CONFIG" doc:"Kerberos configuration that lists the KDCs for GSSAPI; /etc/krb5.conf if empty."`
 }
 
 const (

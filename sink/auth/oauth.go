@@ -22,13 +22,13 @@ import (
 
 // OAuthConfig configures OAUTHBEARER with either a token or a token endpoint.
 type OAuthConfig struct {
-	Token        Secret
-	TokenURL     string
-	ClientID     string
-	ClientSecret Secret
-	Scope        string
-	Audience     string
-	Extensions   map[string]string
+	Token        Secret            `env:"KAFKA_SASL_OAUTH_TOKEN" secret:"true" doc:"Externally renewed OAUTHBEARER token. If given as a file, it is reloaded for each authentication."`
+	TokenURL     string            `env:"KAFKA_SASL_OAUTH_TOKEN_URL" doc:"OAUTHBEARER token endpoint for the client credentials grant. Tokens are renewed before they expire."`
+	ClientID     string            `env:"KAFKA_SASL_OAUTH_CLIENT_ID" doc:"Client id for the token endpoint."`
+	ClientSecret Secret            `env:"KAFKA_SASL_OAUTH_CLIENT_SECRET" secret:"true" doc:"Client secret for the token endpoint."`
+	Scope        string            `env:"KAFKA_SASL_OAUTH_SCOPE" doc:"Space-separated scopes to request."`
+	Audience     string            `env:"KAFKA_SASL_OAUTH_AUDIENCE" doc:"Audience to request, if the token endpoint requires one."`
+	Extensions   map[string]string `env:"KAFKA_SASL_OAUTH_EXTENSIONS" envKeyValSeparator:"=" doc:"SASL extensions for the broker, such as logicalCluster=lkc-1,identityPoolId=pool-2."`
 }
 
 // extensionName matches a key of RFC 7628. The key "auth" is reserved for the token.
@@ -39,9 +39,9 @@ func (c OAuthConfig) Validate() []error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	switch {
-	case c.Token.set() && c.TokenURL != "":
+	case c.Token.IsSet() && c.TokenURL != "":
 		bad("KAFKA_SASL_OAUTH_TOKEN and KAFKA_SASL_OAUTH_TOKEN_URL are both set: keep one")
-	case c.Token.set():
+	case c.Token.IsSet():
 		if strings.ContainsAny(c.Token.value, " \t\r\n\x01") {
 			bad("KAFKA_SASL_OAUTH_TOKEN contains whitespace: set the token alone, without the word Bearer")
 		}
@@ -55,7 +55,7 @@ func (c OAuthConfig) Validate() []error {
 		if c.ClientID == "" {
 			bad("KAFKA_SASL_OAUTH_CLIENT_ID is not set: the token endpoint requires it")
 		}
-		if !c.ClientSecret.set() {
+		if !c.ClientSecret.IsSet() {
 			bad("KAFKA_SASL_OAUTH_CLIENT_SECRET is not set: the token endpoint requires it")
 		}
 	}

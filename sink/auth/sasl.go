@@ -15,9 +15,9 @@ import (
 
 // SASLConfig holds the Kafka authentication settings.
 type SASLConfig struct {
-	Mechanism string
-	Username  string
-	Password  Secret
+	Mechanism string `env:"KAFKA_SASL_MECHANISM" case:"upper" doc:"Authentication mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, GSSAPI (Kerberos), OAUTHBEARER or AWS_MSK_IAM (using the AWS SDK's credential chain); empty disables SASL."`
+	Username  string `env:"KAFKA_SASL_USERNAME" doc:"User name for PLAIN and SCRAM. For GSSAPI, the principal, which is needed only if the keytab has several."`
+	Password  Secret `env:"KAFKA_SASL_PASSWORD" secret:"true" doc:"Password for PLAIN and SCRAM."`
 	Kerberos  KerberosConfig
 	OAuth     OAuthConfig
 }
@@ -47,13 +47,13 @@ func (c SASLConfig) Validate() []error {
 		set, used, needs bool
 	}{
 		{"KAFKA_SASL_USERNAME", c.Username != "", password || kerberos, password},
-		{"KAFKA_SASL_PASSWORD", c.Password.set(), password, true},
+		{"KAFKA_SASL_PASSWORD", c.Password.IsSet(), password, true},
 		{keytabSetting, c.Kerberos.KeytabFile != "", kerberos, true},
 		{"KAFKA_SASL_KERBEROS_SERVICE_NAME", c.Kerberos.ServiceName != "", kerberos, false},
-		{"KAFKA_SASL_OAUTH_TOKEN", c.OAuth.Token.set(), oauth, false},
+		{"KAFKA_SASL_OAUTH_TOKEN", c.OAuth.Token.IsSet(), oauth, false},
 		{"KAFKA_SASL_OAUTH_TOKEN_URL", c.OAuth.TokenURL != "", oauth, false},
 		{"KAFKA_SASL_OAUTH_CLIENT_ID", c.OAuth.ClientID != "", oauth, false},
-		{"KAFKA_SASL_OAUTH_CLIENT_SECRET", c.OAuth.ClientSecret.set(), oauth, false},
+		{"KAFKA_SASL_OAUTH_CLIENT_SECRET", c.OAuth.ClientSecret.IsSet(), oauth, false},
 		{"KAFKA_SASL_OAUTH_SCOPE", c.OAuth.Scope != "", oauth, false},
 		{"KAFKA_SASL_OAUTH_AUDIENCE", c.OAuth.Audience != "", oauth, false},
 		{"KAFKA_SASL_OAUTH_EXTENSIONS", len(c.OAuth.Extensions) > 0, oauth, false},

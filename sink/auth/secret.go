@@ -2,6 +2,7 @@ package auth
 
 import (
 	"log/slog"
+	"strings"
 	"sync"
 
 	"walrelay/internal/plain"
@@ -16,7 +17,23 @@ func NewSecret(value, path string) Secret { return Secret{value: value, path: pa
 func (Secret) String() string     { return "(secret)" }
 func (s Secret) GoString() string { return s.String() }
 
-func (s Secret) set() bool { return s.value != "" }
+// UnmarshalText sets the value.
+func (s *Secret) UnmarshalText(text []byte) error {
+	s.value = string(text)
+	return nil
+}
+
+// FromFile records the path from which the value was read.
+func (s *Secret) FromFile(path string) { s.path = path }
+
+func (s Secret) LogValue() slog.Value         { return slog.StringValue(s.String()) }
+func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
+
+// ContainsAny reports whether the value has any of the characters.
+func (s Secret) ContainsAny(chars string) bool { return strings.ContainsAny(s.value, chars) }
+
+// IsSet reports whether there is a value.
+func (s Secret) IsSet() bool { return s.value != "" }
 
 // SecretFile reloads a secret from its file. If the file is unreadable or empty, as it may be
 // during rotation, it keeps the last value and logs once.

@@ -16,18 +16,18 @@ import (
 
 // TLSConfig holds the TLS settings for broker connections.
 type TLSConfig struct {
-	Enabled    bool
-	CAFile     string
-	CertFile   string
-	KeyFile    string
-	ServerName string
-	Verify     string
-	MinVersion string
+	Enabled    bool   `env:"KAFKA_TLS" envDefault:"false" doc:"Connect to the brokers with TLS. Certificates are always verified."`
+	CAFile     string `env:"KAFKA_TLS_CA_FILE" doc:"PEM file of CA certificates; the system's CAs if empty. The CA, certificate and key files are reloaded for each new connection."`
+	CertFile   string `env:"KAFKA_TLS_CERT_FILE" doc:"PEM file with the client certificate and its chain, for mutual TLS."`
+	KeyFile    string `env:"KAFKA_TLS_KEY_FILE" doc:"Unencrypted PEM file with the client certificate's private key."`
+	ServerName string `env:"KAFKA_TLS_SERVER_NAME" doc:"Name to verify in broker certificates, if it differs from the host name."`
+	Verify     string `env:"KAFKA_TLS_VERIFY" case:"lower" envDefault:"full" doc:"What to verify in broker certificates: full (the CA and the host name) or ca (only the CA, which requires KAFKA_TLS_CA_FILE)."`
+	MinVersion string `env:"KAFKA_TLS_MIN_VERSION" envDefault:"1.2" doc:"Minimum TLS version: 1.2 or 1.3."`
 
-	Prefix string // of the variable names in errors; KAFKA_TLS if empty
+	prefix string // of the variable names in errors; KAFKA_TLS if empty
 }
 
-func (c TLSConfig) variable(name string) string { return cmp.Or(c.Prefix, "KAFKA_TLS") + "_" + name }
+func (c TLSConfig) variable(name string) string { return cmp.Or(c.prefix, "KAFKA_TLS") + "_" + name }
 
 const (
 	dialTimeout      = 10 * time.Second
@@ -247,4 +247,10 @@ func (c *Certificates) dial(ctx context.Context, network, addr string) (net.Conn
 	}
 
 	return secured, nil
+}
+
+// WithPrefix returns the settings for variables whose names begin with another prefix.
+func (c TLSConfig) WithPrefix(prefix string) TLSConfig {
+	c.prefix = prefix
+	return c
 }

@@ -9,7 +9,7 @@ import (
 
 	"walrelay/outbox/identity"
 	"walrelay/router"
-	"walrelay/sink"
+	"walrelay/sink/registry"
 )
 
 // maxEncoders bounds the cache of compiled schemas.
@@ -18,12 +18,12 @@ const maxEncoders = 1024
 // reencoder verifies Avro and Protobuf values. A row's expected value depends on the schema id in its
 // record, so the payload is saved (see label) and encoded once that record is found.
 type reencoder struct {
-	cfg         sink.Schemas
-	registry    *sink.Registry
+	cfg         registry.Config
+	registry    *registry.Client
 	isJSON      map[subjectKey]bool
 	unavailable bool // a subject lookup failed, so no more are attempted
 	// An entry is nil if the relay cannot have produced a record with that schema id.
-	encoders map[encoderKey]sink.EncodeFunc
+	encoders map[encoderKey]registry.EncodeFunc
 
 	name, encoded []byte // reused buffers
 }
@@ -36,8 +36,8 @@ type encoderKey struct {
 }
 
 func newReencoder(o Options) (*reencoder, error) {
-	registry, err := sink.NewRegistry(o.Kafka.Schemas, o.Log)
-	return &reencoder{cfg: o.Kafka.Schemas, registry: registry, isJSON: map[subjectKey]bool{}, encoders: map[encoderKey]sink.EncodeFunc{}}, err
+	client, err := registry.New(o.Kafka.Schemas, o.Log)
+	return &reencoder{cfg: o.Kafka.Schemas, registry: client, isJSON: map[subjectKey]bool{}, encoders: map[encoderKey]registry.EncodeFunc{}}, err
 }
 
 // schemaID returns the id in a value that has the Confluent wire format, or 0.
@@ -60,7 +60,7 @@ func (re *reencoder) keepPayload(ctx context.Context, l *label, rec *router.Reco
 	if !known && !re.unavailable {
 		typ, err := re.registry.SchemaType(ctx, key.topic, key.record)
 		isJSON = typ == "JSON"
-		re.unavailable = err != nil && !errors.Is(err, sink.ErrNoSchema)
+		re.unavailable = err != nil && !errors.Is(err, registry.ErrNoSchema)
 		re.isJSON[key] = isJSON
 	}
 
@@ -108,13 +108,13 @@ func (re *reencoder) normalize(ctx context.Context, g *group, labels *labels) er
 	return nil
 }
 
-func (re *reencoder) encoder(ctx context.Context, key encoderKey) (sink.EncodeFunc, error) {
+func (re *reencoder) encoder(ctx context.Context, key encoderKey) (registry.EncodeFunc, error) {
 	if encode, known := re.encoders[key]; known {
 		return encode, nil
 	}
 
 	encode, err := re.registry.EncoderByID(ctx, int(key.id), key.record)
-	if err != nil && !errors.Is(err, sink.ErrNoSchema) {
+	if err != nil && !errors.Is(err, registry.ErrNoSchema) {
 		return nil, fmt.Errorf("compare encoded values (--ignore-values skips this): %w", err)
 	}
 	if len(re.encoders) == maxEncoders {

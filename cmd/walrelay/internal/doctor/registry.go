@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"strings"
 
-	"walrelay/sink"
+	"walrelay/sink/registry"
 )
 
 // schemaUse is what selects the schema of a row.
@@ -20,7 +20,7 @@ func (c *checker) registry(ctx context.Context, r routes) {
 		return
 	}
 
-	registry, err := sink.NewRegistry(c.cfg.Kafka.Schemas, slog.New(slog.DiscardHandler))
+	client, err := registry.New(c.cfg.Kafka.Schemas, slog.New(slog.DiscardHandler))
 	if err != nil {
 		c.fail(check, err.Error())
 		return
@@ -33,8 +33,8 @@ func (c *checker) registry(ctx context.Context, r routes) {
 	var usable []string
 	for _, use := range r.schemas[:min(len(r.schemas), maxTopics)] {
 		topic := use.topic
-		switch typ, err := registry.SchemaType(ctx, topic, use.record); {
-		case err != nil && !errors.Is(err, sink.ErrNoSchema):
+		switch typ, err := client.SchemaType(ctx, topic, use.record); {
+		case err != nil && !errors.Is(err, registry.ErrNoSchema):
 			c.fail(check, "publishing would be blocked: "+err.Error())
 			return
 		case r.guess:

@@ -1,4 +1,4 @@
-package sink
+package registry
 
 import (
 	"context"
@@ -13,51 +13,51 @@ import (
 	"walrelay/sink/registry/serde"
 )
 
-// schemaPrefixBytes is the size of the Confluent wire format's prefix: a zero byte and the id.
-const schemaPrefixBytes = 5
+// PrefixBytes is the size of the Confluent wire format's Prefix: a zero byte and the id.
+const PrefixBytes = 5
 
-// schema is the immutable result of looking up a subject.
-type schema struct {
-	id        int
-	typ       sr.SchemaType
-	prefix    [schemaPrefixBytes]byte
-	validator *jsonschema.Schema // for a JSON schema with ROUTER_SCHEMA_CHECK
-	encoder   *serde.Encoder     // for Avro and Protobuf
-	reason    error              // why JSON values cannot be published; wraps ErrNoSchema
+// Schema is the immutable result of looking up a subject.
+type Schema struct {
+	ID        int
+	Type      sr.SchemaType
+	Prefix    [PrefixBytes]byte
+	Validator *jsonschema.Schema // for a JSON schema with ROUTER_SCHEMA_CHECK
+	Encoder   *serde.Encoder     // for Avro and Protobuf
+	Reason    error              // why JSON values cannot be published; wraps ErrNoSchema
 }
 
 // lookup returns the schema for a topic and record name. It reuses cached if the id is unchanged.
-func (r *Registry) lookup(ctx context.Context, topic, record string, cached *schema) (*schema, error) {
+func (r *Client) Lookup(ctx context.Context, topic, record string, cached *Schema) (*Schema, error) {
 	subject := r.cfg.subject(topic, record)
 	if r.cfg.recordTemplate() != "" && !recordName().MatchString(record) {
-		return &schema{reason: fmt.Errorf("%w: %.100q is not a valid record name: correct the row or ROUTER_SCHEMA_RECORD", ErrNoSchema, record)}, nil
+		return &Schema{Reason: fmt.Errorf("%w: %.100q is not a valid record name: correct the row or ROUTER_SCHEMA_RECORD", ErrNoSchema, record)}, nil
 	}
 
 	version := r.versions.of(subject)
 	found, err := r.fetch(ctx, subject, version)
 	switch {
 	case errors.Is(err, errNotRegistered) && version != latestVersion:
-		return &schema{reason: fmt.Errorf("%w: version %d of subject %s is not in the schema registry: register it, or correct ROUTER_SCHEMA_VERSION",
+		return &Schema{Reason: fmt.Errorf("%w: version %d of subject %s is not in the schema registry: register it, or correct ROUTER_SCHEMA_VERSION",
 			ErrNoSchema, version, subject)}, nil
 	case errors.Is(err, errNotRegistered):
-		return &schema{reason: fmt.Errorf("%w: subject %s is not in the schema registry: register a schema", ErrNoSchema, subject)}, nil
+		return &Schema{Reason: fmt.Errorf("%w: subject %s is not in the schema registry: register a schema", ErrNoSchema, subject)}, nil
 	case err != nil:
 		return nil, err
-	case cached != nil && cached.reason == nil && cached.id == found.ID:
+	case cached != nil && cached.Reason == nil && cached.ID == found.ID:
 		return cached, nil
 	}
 
-	s := &schema{id: found.ID, typ: found.Type}
-	binary.BigEndian.PutUint32(s.prefix[1:], uint32(found.ID))
+	s := &Schema{ID: found.ID, Type: found.Type}
+	binary.BigEndian.PutUint32(s.Prefix[1:], uint32(found.ID))
 
 	if found.Type != sr.TypeJSON {
-		s.encoder, err = r.newEncoder(ctx, "subject "+subject, found, record)
+		s.Encoder, err = r.newEncoder(ctx, "subject "+subject, found, record)
 	} else if r.cfg.Check {
-		s.validator, err = r.compile(ctx, subject, found)
+		s.Validator, err = r.compile(ctx, subject, found)
 	}
 
 	if errors.Is(err, ErrNoSchema) {
-		return &schema{reason: err}, nil
+		return &Schema{Reason: err}, nil
 	}
 
 	return s, err
@@ -68,7 +68,7 @@ type EncodeFunc func(dst, payload []byte) ([]byte, error)
 
 // EncoderByID reproduces what the producer writes with the given schema and record name. The error
 // wraps ErrNoSchema if the id is not that of a usable Avro or Protobuf schema.
-func (r *Registry) EncoderByID(ctx context.Context, id int, record string) (EncodeFunc, error) {
+func (r *Client) EncoderByID(ctx context.Context, id int, record string) (EncodeFunc, error) {
 	name := fmt.Sprint("schema ", id)
 
 	// Each context has its own ids.
@@ -93,11 +93,11 @@ func (r *Registry) EncoderByID(ctx context.Context, id int, record string) (Enco
 		return nil, err
 	}
 
-	return func(dst, payload []byte) ([]byte, error) { return encoder.Append(dst, payload, maxMessageBytes) }, nil
+	return func(dst, payload []byte) ([]byte, error) { return encoder.Append(dst, payload, maxValueBytes) }, nil
 }
 
 // newEncoder compiles an Avro or Protobuf schema. name identifies it in errors.
-func (r *Registry) newEncoder(ctx context.Context, name string, root sr.SubjectSchema, record string) (*serde.Encoder, error) {
+func (r *Client) newEncoder(ctx context.Context, name string, root sr.SubjectSchema, record string) (*serde.Encoder, error) {
 	references, err := r.references(ctx, name, root, map[string]bool{})
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func (r *Registry) newEncoder(ctx context.Context, name string, root sr.SubjectS
 
 // references returns the transitive references of s whose names are not in seen, in dependency
 // order. If two have the same name, the first applies, as it does in the registry and for consumers.
-func (r *Registry) references(ctx context.Context, name string, s sr.SubjectSchema, seen map[string]bool) ([]serde.Source, error) {
+func (r *Client) references(ctx context.Context, name string, s sr.SubjectSchema, seen map[string]bool) ([]serde.Source, error) {
 	var all []serde.Source
 	for _, ref := range s.References {
 		if seen[ref.Name] {
@@ -146,3 +146,6 @@ func (r *Registry) references(ctx context.Context, name string, s sr.SubjectSche
 	}
 	return all, nil
 }
+
+// maxValueBytes is the highest KAFKA_MAX_MESSAGE_BYTES.
+const maxValueBytes = 64 << 20

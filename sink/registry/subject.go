@@ -1,4 +1,4 @@
-package sink
+package registry
 
 import (
 	"cmp"
@@ -14,7 +14,7 @@ import (
 // recordName restricts text from rows before it becomes part of a subject and a URL path.
 var recordName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^\w[\w.-]{0,254}$`) })
 
-func (s Schemas) subject(topic, record string) string {
+func (s Config) subject(topic, record string) string {
 	return strings.NewReplacer("{topic}", topic, "{record}", record).Replace(cmp.Or(s.Subject, "{topic}-value"))
 }
 
@@ -38,7 +38,7 @@ func inContextOf(parent, subject string) string {
 	return contextOf(parent) + subject
 }
 
-func (s Schemas) recordTemplate() string {
+func (s Config) recordTemplate() string {
 	if s.Record == "" && strings.Contains(s.Subject, "{record}") {
 		return "{event_type}"
 	}
@@ -46,7 +46,7 @@ func (s Schemas) recordTemplate() string {
 }
 
 // AppendRecordName appends the name that ROUTER_SCHEMA_RECORD gives a routed record, if any.
-func (s Schemas) AppendRecordName(dst []byte, rec *router.Record) []byte {
+func (s Config) AppendRecordName(dst []byte, rec *router.Record) []byte {
 	for rest := s.recordTemplate(); rest != ""; {
 		if after, ok := strings.CutPrefix(rest, "{event_type}"); ok {
 			dst = append(dst, rec.EventType...)
@@ -62,7 +62,7 @@ func (s Schemas) AppendRecordName(dst []byte, rec *router.Record) []byte {
 	return dst
 }
 
-func (s Schemas) validateSubjects() (errs []error) {
+func (s Config) validateSubjects() (errs []error) {
 	if strings.ContainsAny(s.subject("topic", "Record"), "{}") {
 		errs = append(errs, fmt.Errorf("ROUTER_SCHEMA_SUBJECT: %q has an unknown placeholder: use {topic} and {record}", s.Subject))
 	}

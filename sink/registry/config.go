@@ -1,4 +1,4 @@
-package sink
+package registry
 
 import (
 	"cmp"
@@ -13,8 +13,8 @@ import (
 	"walrelay/sink/auth"
 )
 
-// Schemas configures the schema registry. Without one, values are published unchanged.
-type Schemas struct {
+// Config configures the schema registry. Without one, values are published unchanged.
+type Config struct {
 	URL   string `env:"ROUTER_SCHEMA_REGISTRY_URL" secret:"true" doc:"Schema registry, as https://user:password@registry:8081; separate failover addresses with commas. If set, JSON values are published in the Confluent wire format as JSON, Avro or Protobuf, according to the subject's schema."`
 	Check bool   `env:"ROUTER_SCHEMA_CHECK" envDefault:"false" doc:"Validate values against their JSON schema, and dead-letter rows that do not match. Avro and Protobuf values are always validated."`
 
@@ -22,7 +22,7 @@ type Schemas struct {
 	Record   string        `env:"ROUTER_SCHEMA_RECORD" doc:"Record name, such as com.shop.{event_type}; {aggregate_type} is also available. It selects the Protobuf message or the branch of a top-level Avro union. If the subject contains {record}, it defaults to {event_type}."`
 	Version  string        `env:"ROUTER_SCHEMA_VERSION" doc:"Pinned schema version: a number for all subjects, or a list such as orders-value=3,users-value=1. Other subjects use their latest version."`
 	Refresh  time.Duration `env:"ROUTER_SCHEMA_REFRESH" envDefault:"10s" doc:"Maximum age of a cached schema while the registry is available, at least 1s."`
-	Token    Secret        `env:"ROUTER_SCHEMA_REGISTRY_TOKEN" secret:"true" doc:"Bearer token for the schema registry. A token file is read again for each request."`
+	Token    auth.Secret   `env:"ROUTER_SCHEMA_REGISTRY_TOKEN" secret:"true" doc:"Bearer token for the schema registry. A token file is read again for each request."`
 	Headers  string        `env:"ROUTER_SCHEMA_REGISTRY_HEADERS" secret:"true" doc:"Additional HTTP headers for the schema registry. Confluent Cloud's OAuth needs target-sr-cluster=lsrc-1,Confluent-Identity-Pool-Id=pool-2."`
 	CAFile   string        `env:"ROUTER_SCHEMA_REGISTRY_CA_FILE" doc:"PEM file with the CAs that may sign the registry's certificate; the system's CAs if empty."`
 	CertFile string        `env:"ROUTER_SCHEMA_REGISTRY_CERT_FILE" doc:"PEM file with the client certificate and its chain for the registry."`
@@ -30,7 +30,7 @@ type Schemas struct {
 }
 
 // Validate reports invalid settings. Its errors never contain credentials.
-func (s Schemas) Validate() []error {
+func (s Config) Validate() []error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if s.URL == "" {
@@ -38,7 +38,7 @@ func (s Schemas) Validate() []error {
 			name string
 			set  bool
 		}{
-			{"CHECK", s.Check}, {"REGISTRY_TOKEN", s.Token.set()}, {"REGISTRY_CA_FILE", s.CAFile != ""},
+			{"CHECK", s.Check}, {"REGISTRY_TOKEN", s.Token.IsSet()}, {"REGISTRY_CA_FILE", s.CAFile != ""},
 			{"REGISTRY_CERT_FILE", s.CertFile != ""}, {"REGISTRY_KEY_FILE", s.KeyFile != ""},
 			{"REGISTRY_HEADERS", s.Headers != ""}, {"RECORD", s.Record != ""}, {"VERSION", s.Version != ""},
 		} {
@@ -53,10 +53,10 @@ func (s Schemas) Validate() []error {
 	if err != nil {
 		return []error{err}
 	}
-	if addresses[0].User != nil && s.Token.set() {
+	if addresses[0].User != nil && s.Token.IsSet() {
 		bad("ROUTER_SCHEMA_REGISTRY_TOKEN conflicts with the credentials in ROUTER_SCHEMA_REGISTRY_URL: remove one of them")
 	}
-	if strings.ContainsAny(s.Token.value, " \t\r\n") {
+	if s.Token.ContainsAny(" \t\r\n") {
 		bad("ROUTER_SCHEMA_REGISTRY_TOKEN contains whitespace: set the token alone, without the word Bearer")
 	}
 
@@ -64,7 +64,7 @@ func (s Schemas) Validate() []error {
 	if err != nil {
 		errs = append(errs, err)
 	}
-	if headers.Get("Authorization") != "" && (addresses[0].User != nil || s.Token.set()) {
+	if headers.Get("Authorization") != "" && (addresses[0].User != nil || s.Token.IsSet()) {
 		bad("ROUTER_SCHEMA_REGISTRY_HEADERS: Authorization conflicts with ROUTER_SCHEMA_REGISTRY_TOKEN or the credentials in the URL: remove one of them")
 	}
 
@@ -75,7 +75,7 @@ func (s Schemas) Validate() []error {
 	}
 
 	errs = append(errs, s.validateSubjects()...)
-	if s.refresh() < time.Second {
+	if s.MaxAge() < time.Second {
 		bad("ROUTER_SCHEMA_REFRESH: %v is out of range: 1s or more", s.Refresh)
 	}
 
@@ -83,7 +83,7 @@ func (s Schemas) Validate() []error {
 }
 
 // CheckFormat rejects a ROUTER_FORMAT whose consumers cannot read values with a schema id.
-func (s Schemas) CheckFormat(format string) error {
+func (s Config) CheckFormat(format string) error {
 	if s.URL != "" && format == "cloudevents-json" {
 		return errors.New("ROUTER_SCHEMA_REGISTRY_URL cannot be combined with ROUTER_FORMAT=cloudevents-json, " +
 			"whose values must be plain JSON: set ROUTER_FORMAT=cloudevents, or unset the registry")
@@ -91,17 +91,17 @@ func (s Schemas) CheckFormat(format string) error {
 	return nil
 }
 
-func (s Schemas) refresh() time.Duration { return cmp.Or(s.Refresh, 10*time.Second) }
+func (s Config) MaxAge() time.Duration { return cmp.Or(s.Refresh, 10*time.Second) }
 
-func (s Schemas) tls() auth.TLSConfig {
-	return auth.TLSConfig{Enabled: true, CAFile: s.CAFile, CertFile: s.CertFile, KeyFile: s.KeyFile, Prefix: "ROUTER_SCHEMA_REGISTRY"}
+func (s Config) tls() auth.TLSConfig {
+	return auth.TLSConfig{Enabled: true, CAFile: s.CAFile, CertFile: s.CertFile, KeyFile: s.KeyFile}.WithPrefix("ROUTER_SCHEMA_REGISTRY")
 }
 
 // headerItem matches name=value, with the characters that HTTP allows in each.
 var headerItem = regexp.MustCompile(`^\s*([\w!#$%&'*+.^|~-]+)\s*=\s*([!-~](?:[ -~]*[!-~])?)\s*$`)
 
 // headers parses Headers. Its errors do not quote the text, which may hold credentials.
-func (s Schemas) headers() (http.Header, error) {
+func (s Config) headers() (http.Header, error) {
 	if s.Headers == "" {
 		return nil, nil
 	}
@@ -125,7 +125,7 @@ func (s Schemas) headers() (http.Header, error) {
 var nextAddress = regexp.MustCompile(`(?i),\s*(https?://)`)
 
 // addresses parses URL. An address without credentials uses the last ones in the list.
-func (s Schemas) addresses() ([]*url.URL, error) {
+func (s Config) addresses() ([]*url.URL, error) {
 	var all []*url.URL
 	var shared *url.Userinfo
 	for address := range strings.SplitSeq(nextAddress.ReplaceAllString(s.URL, "\x00$1"), "\x00") {

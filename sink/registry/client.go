@@ -1,4 +1,4 @@
-package sink
+package registry
 
 import (
 	"context"
@@ -17,8 +17,8 @@ import (
 	"walrelay/sink/auth"
 )
 
-// registryTimeout bounds one request. Other topic lookups wait for it.
-const registryTimeout = 5 * time.Second
+// Timeout bounds one request. Other topic lookups wait for it.
+const Timeout = 5 * time.Second
 
 // ErrNoSchema means that the registry responded, but has no usable schema for a topic.
 var ErrNoSchema = errors.New("no usable schema")
@@ -30,13 +30,13 @@ var (
 
 // A Registry reads schemas from a Confluent-compatible schema registry. It is not safe for
 // concurrent use.
-type Registry struct {
-	cfg       Schemas
+type Client struct {
+	cfg       Config
 	versions  versions
 	endpoints []registryEndpoint
 	current   int // the endpoint that responded last
 
-	// For deniesOnlySome.
+	// For DeniesOnlySome.
 	readable string // the last subject that was read
 	probedAt time.Time
 	probeErr error
@@ -47,8 +47,8 @@ type registryEndpoint struct {
 	client *sr.Client
 }
 
-// NewRegistry returns a client of the registry at cfg.URL. It does not connect.
-func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
+// New returns a client of the registry at cfg.URL. It does not connect.
+func New(cfg Config, log *slog.Logger) (*Client, error) {
 	addresses, err := cfg.addresses()
 	if err != nil {
 		return nil, err
@@ -64,8 +64,8 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 		return nil, err
 	}
 
-	token := auth.NewSecretFile(cfg.Token.auth(), "ROUTER_SCHEMA_REGISTRY_TOKEN", log)
-	r := &Registry{cfg: cfg}
+	token := auth.NewSecretFile(cfg.Token, "ROUTER_SCHEMA_REGISTRY_TOKEN", log)
+	r := &Client{cfg: cfg}
 	r.versions, err = parseVersions(cfg.Version)
 	if err != nil {
 		return nil, err
@@ -78,14 +78,14 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 			maps.Copy(req.Header, headers)
 			if password, ok := user.Password(); ok {
 				req.SetBasicAuth(user.Username(), password)
-			} else if cfg.Token.set() {
+			} else if cfg.Token.IsSet() {
 				req.Header.Set("Authorization", "Bearer "+token.Read())
 			}
 			return nil
 		}
 
 		client, err := sr.NewClient(sr.URLs(strings.TrimSuffix(u.String(), "/")), sr.UserAgent("walrelay"), sr.PreReq(authorize),
-			sr.HTTPClient(&http.Client{Timeout: registryTimeout, Transport: registryTransport{certificates}}))
+			sr.HTTPClient(&http.Client{Timeout: Timeout, Transport: registryTransport{certificates}}))
 		if err != nil {
 			return nil, fmt.Errorf("create the schema registry client: %w", err)
 		}
@@ -106,20 +106,20 @@ func (t registryTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 // SchemaType loads the schema for a topic and record name as the producer does, and returns JSON,
 // AVRO or PROTOBUF. If the error wraps ErrNoSchema, the producer would reject such records. After
 // any other error they would wait.
-func (r *Registry) SchemaType(ctx context.Context, topic, record string) (string, error) {
-	s, err := r.lookup(ctx, topic, record, nil)
+func (r *Client) SchemaType(ctx context.Context, topic, record string) (string, error) {
+	s, err := r.Lookup(ctx, topic, record, nil)
 	if err != nil {
 		return "", err
 	}
-	if s.reason != nil {
-		return "", s.reason
+	if s.Reason != nil {
+		return "", s.Reason
 	}
-	return s.typ.String(), nil
+	return s.Type.String(), nil
 }
 
 // fetch returns a version of a subject, which may be latestVersion. The result's Subject includes
 // the context, which the registry may have chosen: it searches all for a subject that has none.
-func (r *Registry) fetch(ctx context.Context, subject string, version int) (sr.SubjectSchema, error) {
+func (r *Client) fetch(ctx context.Context, subject string, version int) (sr.SubjectSchema, error) {
 	found, err := r.request("subject "+subject, func(client *sr.Client) (sr.SubjectSchema, error) {
 		return client.SchemaByVersion(ctx, subject, version)
 	})
@@ -131,9 +131,9 @@ func (r *Registry) fetch(ctx context.Context, subject string, version int) (sr.S
 	return found, err
 }
 
-// deniesOnlySome reports whether err denies a subject while the registry still serves another. Revoked credentials can
+// DeniesOnlySome reports whether err denies a subject while the registry still serves another. Revoked credentials can
 // give the same status for all. The result is false if no subject has been read yet.
-func (r *Registry) deniesOnlySome(ctx context.Context, err error) bool {
+func (r *Client) DeniesOnlySome(ctx context.Context, err error) bool {
 	const probeInterval = 4 * time.Second
 	if !errors.Is(err, errForbidden) || r.readable == "" {
 		return false
@@ -147,7 +147,7 @@ func (r *Registry) deniesOnlySome(ctx context.Context, err error) bool {
 
 // fetchReference returns a schema that the subject parent refers to. As in Confluent's own clients,
 // it is in the parent's context by default, and may have been soft-deleted.
-func (r *Registry) fetchReference(ctx context.Context, parent string, ref sr.SchemaReference) (sr.SubjectSchema, error) {
+func (r *Client) fetchReference(ctx context.Context, parent string, ref sr.SchemaReference) (sr.SubjectSchema, error) {
 	if ref.Version != latestVersion {
 		ctx = sr.WithParams(ctx, sr.ShowDeleted)
 	}
@@ -155,7 +155,7 @@ func (r *Registry) fetchReference(ctx context.Context, parent string, ref sr.Sch
 }
 
 // request tries each endpoint in turn. what names the schema in errors.
-func (r *Registry) request(what string, get func(*sr.Client) (sr.SubjectSchema, error)) (sr.SubjectSchema, error) {
+func (r *Client) request(what string, get func(*sr.Client) (sr.SubjectSchema, error)) (sr.SubjectSchema, error) {
 	var errs []error
 	for range r.endpoints {
 		e := r.endpoints[r.current]
@@ -188,8 +188,8 @@ func notRegistered(err error) bool {
 		(response.ErrorCode == subjectNotFound || response.ErrorCode == versionNotFound || response.ErrorCode == schemaNotFound)
 }
 
-// registryDown reports whether no endpoint responded, so that other subjects would fail too.
-func registryDown(err error) bool {
+// IsDown reports whether no endpoint responded, so that other subjects would fail too.
+func IsDown(err error) bool {
 	var joined interface{ Unwrap() []error }
 	if !errors.As(err, &joined) {
 		return false

@@ -1,4 +1,4 @@
-package sink
+package registry
 
 import (
 	"bytes"
@@ -16,7 +16,7 @@ import (
 const maxSchemaDocuments = 256
 
 // compile builds the validator of a schema. An error that retrying cannot fix wraps ErrNoSchema.
-func (r *Registry) compile(ctx context.Context, subject string, root sr.SubjectSchema) (*jsonschema.Schema, error) {
+func (r *Client) compile(ctx context.Context, subject string, root sr.SubjectSchema) (*jsonschema.Schema, error) {
 	unusable := func(err error) error {
 		return fmt.Errorf("%w: subject %s cannot be used for validation: %v: correct the schema, or unset ROUTER_SCHEMA_CHECK", ErrNoSchema, subject, err)
 	}
@@ -89,13 +89,13 @@ func addDocument(compiler *jsonschema.Compiler, location *url.URL, text string) 
 }
 
 // validate checks a value. The error has the JSON path and the violated keyword, but no values.
-func (s *schema) validate(value []byte) error {
+func (s *Schema) Validate(value []byte) error {
 	v, err := jsonschema.UnmarshalJSON(bytes.NewReader(value))
 	if err != nil {
 		return err
 	}
 
-	err = s.validator.Validate(v)
+	err = s.Validator.Validate(v)
 	invalid, ok := errors.AsType[*jsonschema.ValidationError](err)
 	if !ok {
 		return err
