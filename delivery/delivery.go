@@ -34,12 +34,6 @@ type Shared struct {
 	// Lease is renewed by the session. In at-least-once, no record is sent to Kafka without it.
 	Lease leader.Lease
 
-	// OnTakeoverRequest, if set, is the OnRequest of a standby's leader.Lock.
-	OnTakeoverRequest func() bool
-
-	// TableRemoved is relay.Member.TableRemoved. It may be nil.
-	TableRemoved func() bool
-
 	// The relay selects these implementations once, at startup.
 	Guarantee Guarantee
 	Tables    Tables
@@ -51,22 +45,9 @@ type Shared struct {
 	Settled Progress
 
 	// What one session leaves to the next.
-	Continuity Continuity
-	Carried    Carried
-
-	// KeptRows is set while a session marks the rows that RELAY_AFTER_PUBLISH=keep has published.
-	KeptRows atomic.Pointer[KeptRows]
+	Leadership Leadership
 
 	Locks LockWatch
-
-	// StorePolled, if set, receives published rows before polling settles them.
-	StorePolled func(context.Context, *pgx.Conn, []checkpoint.Pending) error
-
-	// OnPolledRowDeleted, if set, is called if the application has deleted a polled row before it was marked.
-	OnPolledRowDeleted func()
-
-	Host    Host
-	Hosting Hosting
 
 	admission     atomic.Pointer[Admission] // of the latest session
 	start         StreamStart               // of the latest session; zero if that polls
@@ -78,14 +59,6 @@ type Shared struct {
 type Progress struct {
 	LSN  pglogrepl.LSN // the last stream settled all rows before it
 	Rows uint64        // rows read from a table and settled
-}
-
-// KeptRows is the progress of one session through the rows that RELAY_AFTER_PUBLISH=keep has published.
-type KeptRows struct {
-	Marked   int64
-	Percent  int64  // of the table's pages that it has read
-	Locked   int    // rows of the last batch that other transactions had locked
-	WaitsFor string // completes "it waits for …"; empty while it works
 }
 
 // Tables maintains walrelay_state and the dead-letter table, under the advisory lock.
@@ -184,3 +157,9 @@ func (b *BackPressure) WarnIfBlocked(log *slog.Logger, waiting map[string]int, i
 // ErrPending means that a Publisher cannot accept an event yet, for example while it loads topic
 // metadata. The source retries the event.
 var ErrPending = errors.New("the publisher cannot accept the event yet")
+
+// AddRows counts rows that were read from a table and settled.
+func (p *Progress) AddRows(n int) { p.Rows += uint64(n) }
+
+// SetLSN records how far the last stream has settled.
+func (p *Progress) SetLSN(lsn pglogrepl.LSN) { p.LSN = lsn }

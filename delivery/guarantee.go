@@ -14,6 +14,7 @@ import (
 	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/leader"
 	"walrelay/postgres/table"
 )
 
@@ -149,7 +150,7 @@ func (e ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 	}
 
 	// conn may hold the advisory lock, which it loses if it is idle. A cancelled ping would close it.
-	connected, stop := timing.Every(ctx, PingInterval, func(context.Context) error { return postgres.Ping(ctx, conn.PgConn()) })
+	connected, stop := timing.Every(ctx, leader.PingInterval, func(context.Context) error { return postgres.Ping(ctx, conn.PgConn()) })
 	s, err := e.Kafka.Resume(connected, CheckpointName(system, info, o))
 	if lost := stop(); lost != nil {
 		return nil, fmt.Errorf("ping PostgreSQL: %w", lost)

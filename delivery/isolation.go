@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"walrelay/checkpoint"
+	"walrelay/sink"
 )
 
 // Isolation holds the rows of a batch that Kafka rejected without identifying the record. They are
@@ -20,7 +21,13 @@ type Isolation struct {
 }
 
 // NewIsolation returns an empty set.
-func NewIsolation(g Guarantee) *Isolation { return &Isolation{firstBatch: g.IsolationBatch()} }
+func NewIsolation(g Guarantee) *Isolation {
+	iso := &Isolation{firstBatch: g.IsolationBatch()}
+	if !g.Transactional() {
+		iso.IsRejection = func(err error) bool { return sink.Classify(err) == sink.Row }
+	}
+	return iso
+}
 
 // Start selects the unacknowledged rows of the failed window for resending in small groups. Call it
 // between sessions, after Kafka has responded to every record.

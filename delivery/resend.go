@@ -270,3 +270,6 @@ func (w *Window) deadLetterCopy(c *rowCopy, add func() bool) bool {
 
 // errResendFirst means that a row was not produced, because earlier rows must be resent.
 var errResendFirst = errors.New("earlier rows were rejected")
+
+// CutShort reports whether a bisection has ended at its limit, and withdrawn the remaining rows.
+func (w *Window) CutShort() bool { return w.resend.cut }

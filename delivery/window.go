@@ -223,8 +223,8 @@ func (w *Window) Drained() bool { return w.Outstanding() <= 0 }
 // LastProduced returns the position of the last produced row, which is zero unless it came from the stream.
 func (w *Window) LastProduced() outbox.Position { return w.last }
 
-// holdsSent reports whether a row has been sent to Kafka, and is not settled.
-func (w *Window) holdsSent() bool {
+// HoldsSent reports whether a row has been sent to Kafka, and is not settled.
+func (w *Window) HoldsSent() bool {
 	return w.Tracker.InFlight() > w.unsent || w.Tracker.Unsettled() > 0
 }
 

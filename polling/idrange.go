@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres/table"
 )
 
@@ -23,7 +23,7 @@ type idRange struct {
 }
 
 // pollRange is like poll, but skips the ids that are known not to be pending.
-func (s *session) pollRange(stopCtx, abortCtx context.Context) (b *delivery.Batch, more bool, err error) {
+func (s *session) pollRange(stopCtx, abortCtx context.Context) (b *batch.Batch, more bool, err error) {
 	switch {
 	case s.info.Layout.HOT:
 		return s.pollHOT(stopCtx, abortCtx)
@@ -34,7 +34,7 @@ func (s *session) pollRange(stopCtx, abortCtx context.Context) (b *delivery.Batc
 }
 
 // pollAboveFloor restricts the query to the ids from s.floor on.
-func (s *session) pollAboveFloor(ctx context.Context) (b *delivery.Batch, more bool, err error) {
+func (s *session) pollAboveFloor(ctx context.Context) (b *batch.Batch, more bool, err error) {
 	if err := s.outbox.MovePollFloor(ctx, s.conn.Conn, s.info, s.floor); err != nil {
 		return nil, false, err
 	}
@@ -58,7 +58,7 @@ func (s *session) pollAboveFloor(ctx context.Context) (b *delivery.Batch, more b
 }
 
 // pollHOT restricts the query to s.ids.
-func (s *session) pollHOT(stopCtx, abortCtx context.Context) (b *delivery.Batch, more bool, err error) {
+func (s *session) pollHOT(stopCtx, abortCtx context.Context) (b *batch.Batch, more bool, err error) {
 	r := &s.ids
 	due := time.Since(r.rechecked) >= recheckInterval
 	if due {

@@ -10,7 +10,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/state"
@@ -31,8 +31,8 @@ const (
 
 // announcedRows passes the rows that are read to the comparison with the pool's slot.
 type announcedRows struct {
-	delivery.RowHandler
-	inserts *delivery.Inserts
+	batch.RowHandler
+	inserts *Inserts
 }
 
 func (a announcedRows) Identify(ev *outbox.Event) checkpoint.Row {
@@ -76,7 +76,7 @@ func (s *session) awaitInserts(stopCtx, abortCtx context.Context, due, idle bool
 		}
 	}
 
-	err := source.Shared.Host.Wait(stopCtx, s.floor.LimitWait(d, time.Now()))
+	err := source.host.Wait(stopCtx, s.floor.LimitWait(d, time.Now()))
 	if s.notices.received.Load() {
 		source.metrics.notifications.Inc()
 	}

@@ -99,7 +99,7 @@ func (s *session) listen(ctx context.Context) error {
 func (s *session) awaitProbe(ctx context.Context) (err error) {
 	for err == nil && !s.notices.received.Load() {
 		if s.source.hosting.Inserts != nil {
-			err = s.shared.Host.Wait(ctx, probeLimit)
+			err = s.source.host.Wait(ctx, probeLimit)
 		} else {
 			err = s.conn.PgConn().WaitForNotification(ctx)
 		}

@@ -26,10 +26,9 @@ func (s *session) resume(ctx context.Context) error {
 
 // RestoreCheckpoint adopts the checkpoint record of a table. In exactly-once, call it before Copy.
 func (s *Source) RestoreCheckpoint(table uint32, from checkpoint.Saved) {
-	s.Shared.Carried.Table = table
-	s.Shared.Carried.Unsettled = from.Unsettled
+	s.Shared.Leadership.Carry(table, from.Unsettled)
 	s.record.Restore(from)
 }
 
 // Unsettled returns the published outbox rows that could not be settled. Call it between sessions.
-func (s *Source) Unsettled() []checkpoint.Pending { return s.Shared.Carried.Unsettled }
+func (s *Source) Unsettled() []checkpoint.Pending { return s.Shared.Leadership.Carried() }

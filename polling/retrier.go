@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/delivery/retry"
 	"walrelay/postgres"
 	"walrelay/postgres/statement"
@@ -25,6 +26,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 func (s *Source) newRetrier() *retry.Retrier {
 	return retry.New(retry.Options{
 		Shared:     s.Shared,
+		Waiter:     s.host,
 		Batches:    retryBatches{s},
 		BatchRows:  s.cfg.BatchRows,
 		Polls:      func() bool { return s.State().Phase == PhasePolling },
@@ -37,15 +39,15 @@ func (s *Source) newRetrier() *retry.Retrier {
 // retryBatches implements retry.Batches without adding exports to Source.
 type retryBatches struct{ source *Source }
 
-func (r retryBatches) Borrow(ctx context.Context, conn *pgx.Conn, lock func(context.Context) error) (*delivery.LockedConn, error) {
+func (r retryBatches) Borrow(ctx context.Context, conn *pgx.Conn, lock func(context.Context) error) (*batch.LockedConn, error) {
 	return r.source.borrow(ctx, conn, lock)
 }
 
-func (r retryBatches) PublishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (*delivery.Batch, error) {
+func (r retryBatches) PublishNext(stopCtx, abortCtx context.Context, p *batch.Publisher, filter []byte) (*batch.Batch, error) {
 	return r.source.publishNext(stopCtx, abortCtx, p, filter)
 }
 
-func (r retryBatches) YieldToPause(ctx context.Context, p *delivery.BatchPublisher, b *delivery.Batch) error {
+func (r retryBatches) YieldToPause(ctx context.Context, p *batch.Publisher, b *batch.Batch) error {
 	return r.source.yieldToPause(ctx, p, b)
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
@@ -35,7 +36,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 
 	settler := &snapshotSettler{settle.NewSettler(conn, s.configuredOutbox().SettleTarget(info), s.Shared.DeadLetters.Buffer), conn, chunk}
 	q, rows := s.rowsByID(info)
-	p, err := delivery.NewBatchPublisher(stopCtx, locked, q, settler, rows, &s.record)
+	p, err := batch.NewPublisher(stopCtx, locked, q, settler, rows, &s.record)
 	if err != nil {
 		return err
 	}
@@ -60,7 +61,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 }
 
 // snapshotBatch publishes the next batch of a chunk.
-func (s *Source) snapshotBatch(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, chunk *state.SnapshotChunk) error {
+func (s *Source) snapshotBatch(stopCtx, abortCtx context.Context, p *batch.Publisher, chunk *state.SnapshotChunk) error {
 	b, err := s.publishNext(stopCtx, abortCtx, p, []byte(chunk.IDs))
 	if err != nil {
 		return err

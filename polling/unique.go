@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
@@ -24,7 +24,7 @@ type uniqueGuard struct {
 }
 
 // newSettler returns the settler of outbox rows, and the check that must precede each batch, or nil.
-func (s *Source) newSettler(conn *pgx.Conn, info table.Info) (delivery.Settler, func(context.Context, *delivery.Batch) error) {
+func (s *Source) newSettler(conn *pgx.Conn, info table.Info) (batch.Settler, func(context.Context, *batch.Batch) error) {
 	target := s.markingOutbox().SettleTarget(info)
 	target.RequireUnique = !info.HasUniqueKeys()
 	settler := settle.NewSettler(conn, target, s.Shared.DeadLetters.Buffer)
@@ -36,7 +36,7 @@ func (s *Source) newSettler(conn *pgx.Conn, info table.Info) (delivery.Settler, 
 	return g, g.check
 }
 
-func (g uniqueGuard) check(ctx context.Context, b *delivery.Batch) error {
+func (g uniqueGuard) check(ctx context.Context, b *batch.Batch) error {
 	rows := make([]checkpoint.Pending, 0, b.Len())
 	for i := range b.Len() {
 		if ev := b.Peek(i); ev != nil { // Publish reports errors

@@ -5,17 +5,17 @@ import (
 	"time"
 
 	"walrelay/delivery"
+	"walrelay/polling"
 	"walrelay/postgres"
 	"walrelay/relay/monitor"
-	"walrelay/sink"
 	"walrelay/sink/clusterid"
 )
 
 // host is the Host of a relay, and all else that differs between a dedicated and a pooled table. New
 // selects it.
 type host struct {
-	delivery.Host
-	polling delivery.Hosting
+	polling.Host
+	polling polling.Hosting
 
 	// sessionContext derives a context that a session may use for its statements.
 	sessionContext func(context.Context) (context.Context, context.CancelFunc)
@@ -27,7 +27,7 @@ type host struct {
 	lockedDelay time.Duration // the least backoff after a session has met a lock
 
 	cluster  *clusterid.Watcher // of the producer
-	records  records
+	records  delivery.Records
 	queries  *postgres.Pool          // for periodic queries; nil if the relay opens its own connections
 	monitors []func(context.Context) // run until the relay begins to stop
 
@@ -40,21 +40,4 @@ type host struct {
 
 	opensConnections bool // the relay may keep a connection besides that of its session
 	reverifies       bool // a standby repeats a verification that has succeeded
-}
-
-// records is the relay's part of a producer: all of it, or its lane in that of a worker. sink.Producer
-// documents the methods.
-type records interface {
-	Acquire() *sink.Entry
-	Wake() <-chan struct{}
-	FreeBytes() int64
-	Waiting() map[string]int
-	Recall() int
-
-	OverdueTopics() []string
-	Abandon()
-
-	Oldest() time.Duration
-	Published() int64
-	Refusals() (map[string]uint64, sink.Refusal)
 }

@@ -23,7 +23,7 @@ import (
 	"walrelay/relay/monitor"
 	"walrelay/replication"
 	"walrelay/replication/slotlifecycle"
-	"walrelay/sink"
+	"walrelay/router"
 )
 
 // New validates the options and registers the metrics. It opens no connection.
@@ -64,7 +64,6 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 
-	pub := &publisher{router: routes, trace: o.Trace}
 	o.followPrimary(outbox)
 	outbox.Database.AfterConnect = r.auth.connected
 
@@ -73,17 +72,14 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 
-	r.source, err = newSources(o, outbox, o.slots(outbox), pub, r.host)
+	r.source, err = r.newSources(o, outbox, routes)
 	if err != nil {
 		r.host.close(context.Background())
 		return nil, err
 	}
 
-	pub.sink = r.sink
-	pub.records = r.host.records
 	r.source.deadLetters.Discarded = r.metrics.discarded
 	r.partitions = newPartitionMonitor(o, r.source)
-	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
 
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling, DropsSlot: o.Relay.Mode == Auto}
 	target.Pool = r.host.queries
@@ -138,8 +134,10 @@ func (r *Relay) newHost(o Options) (*host, error) {
 }
 
 // newSources creates the sources that RELAY_MODE needs.
-func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publisher, h *host) (*sources, error) {
-	src := &sources{outbox: *outbox, slots: slots, pub: pub, host: h, member: o.Member,
+func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Router) (*sources, error) {
+	h := r.host
+	pub := delivery.NewKafka(routes, r.sink, h.records, outbox.Program, o.Trace)
+	src := &sources{outbox: *outbox, slots: o.slots(outbox), routes: routes, producer: r.sink, pub: pub, host: h, member: o.Member,
 		mode: o.Relay.Mode, retry: o.Replication.RetryInterval, existing: o.Relay.ExistingRows, log: o.Log,
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
@@ -157,11 +155,10 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 		buffer = settle.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
 	}
 
-	src.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, pub.router)
+	src.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, routes)
 	src.deadLetters.KeyLimit = deadletter.KeyLimitFor(o.Relay.MemoryLimit)
 	src.deadLetters.Memory, _ = o.Kafka.TopicCounter.(delivery.MemoryCounter) // the program's memory limiter is both
 	src.deadLetters.Program = outbox.Program
-	pub.program = outbox.Program
 
 	src.guarantee = delivery.AtLeastOnce{}
 	if o.Relay.Delivery == ExactlyOnce {
@@ -169,59 +166,48 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	}
 
 	src.isolation = delivery.NewIsolation(src.guarantee)
-	if !src.guarantee.Transactional() {
-		src.isolation.IsRejection = func(err error) bool { return sink.Classify(err) == sink.Row }
-	}
-
-	shared := &delivery.Shared{Outbox: outbox, Publisher: pub, DeadLetters: src.deadLetters, Isolation: src.isolation,
-		Metrics: delivery.NewMetrics(o.Registry, src.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
-	shared.TableRemoved = o.Member.TableRemoved
-	shared.Host = h.Host
-	shared.Hosting = h.polling
 
 	if o.Member.Verified {
 		src.fitness.problem.Store(nil)
 	}
 
-	src.shared = shared
 	src.gate = &shardGate{sources: src}
 	src.tables = newOwnTables(src, o.Registry)
-	shared.Guarantee = src.guarantee
-
-	shared.Tables = src.tables
+	var tables delivery.Tables = src.tables
 	if o.Fleeting {
-		shared.Temporary = true
-		shared.Tables = delivery.NoTables{}
+		tables = delivery.NoTables{}
+	}
+	src.shared = &delivery.Shared{
+		Outbox: outbox, Publisher: pub, Guarantee: src.guarantee, Tables: tables, Temporary: o.Fleeting,
+		DeadLetters: src.deadLetters, Isolation: src.isolation,
+		Metrics: delivery.NewMetrics(o.Registry, src.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log,
 	}
 
 	o.Polling.BatchBytes = o.batchBytes()
-	var err error
-	src.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry})
-	if err != nil {
-		return src, err
-	}
-	if src.mode == Polling {
-		return src, nil
+	poll := polling.Options{Config: o.Polling, Shared: src.shared, Registry: o.Registry, Host: h.Host, Hosting: h.polling, OnTakeoverRequest: r.onRequest}
+	if src.mode != Polling {
+		if err := src.enableStreaming(o, r.onRequest); err != nil {
+			return src, err
+		}
+		poll.Polled = src.keeper
 	}
 
-	return src, src.enableStreaming(o)
+	var err error
+	src.poll, err = polling.New(poll)
+	return src, err
 }
 
 // enableStreaming creates the keeper of the slot and the source that streams from it.
-func (s *sources) enableStreaming(o Options) (err error) {
+func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) (err error) {
 	s.keeper = slotlifecycle.New(slotlifecycle.Options{
-		Shared: s.shared, Names: s.slots.Names, ExistingRows: s, Registry: o.Registry,
+		Shared: s.shared, Names: s.slots.Names, ExistingRows: s, TableRemoved: o.Member.TableRemoved, Registry: o.Registry,
 		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: s.mode == Auto,
 	})
-	polled := s.keeper.Polled()
-	s.pub.polled = polled.Track
-	s.pub.listed = polled.Listed
-	s.shared.StorePolled = polled.Store
-	s.shared.OnPolledRowDeleted = func() { s.keeper.ObserveDeletes(true) }
+	s.pub.ReportPolledTo(s.keeper.Polled())
 	s.wal, err = replication.New(replication.Options{
 		Config: o.Replication, Shared: s.shared, Keeper: s.keeper, Registry: o.Registry,
 		Sweep: o.Relay.SweepInterval, Owed: o.unsettledRows(), Patience: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
-		HeldBytes: o.heldBytes(),
+		HeldBytes: o.heldBytes(), OnTakeoverRequest: onTakeoverRequest,
 	})
 	return err
 }

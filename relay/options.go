@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/polling"
 	"walrelay/postgres"
@@ -29,7 +30,7 @@ type Options struct {
 	Log         *slog.Logger          // nil selects slog.Default()
 	Dial        postgres.DialFunc     // optional dialer for PostgreSQL
 	KafkaOpts   []kgo.Opt             // optional; [sink.New] ignores or refuses those that would break the order of events
-	Trace       Trace                 // optional
+	Trace       delivery.Trace        // optional
 	SettleRows  int                   // rows per UPDATE or DELETE in WAL mode; 0 selects the default
 	Fleeting    bool                  // the table is temporary: use no state table and no dead letters
 

@@ -383,8 +383,8 @@ func (t *ownTables) restoreState(ctx context.Context, conn *pgx.Conn, info table
 			}
 		}
 
-		if len(src.pub.paused) > 0 {
-			if err := state.For(&src.outbox).RequestPause(ctx, conn, true, src.pub.paused); err != nil {
+		if len(src.pub.Paused()) > 0 {
+			if err := state.For(&src.outbox).RequestPause(ctx, conn, true, src.pub.Paused()); err != nil {
 				return err
 			}
 		}

@@ -90,7 +90,7 @@ func (s *sources) recheckAfterPause(ctx context.Context, conn *pgx.Conn, info ta
 // setPausedTopics replaces the paused topics. Publish reads them without a lock, so both must run
 // on the same goroutine.
 func (s *sources) setPausedTopics(topics []string) {
-	if len(topics) > 0 && !slices.Equal(topics, s.pub.paused) {
+	if len(topics) > 0 && !slices.Equal(topics, s.pub.Paused()) {
 		effect := "rows of paused topics are stored in the dead-letter table"
 		if s.deadLetters.Buffer == nil {
 			effect = "the relay halts at the first row of a paused topic, because it does not use the dead-letter table"
@@ -98,5 +98,5 @@ func (s *sources) setPausedTopics(topics []string) {
 		s.log.Warn(effect, "topics", topics, "remedy", s.outbox.Command("resume --topic …"))
 	}
 
-	s.pub.paused = topics
+	s.pub.Pause(topics)
 }

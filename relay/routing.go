@@ -76,7 +76,7 @@ func (s *sources) storeRouting(ctx context.Context) {
 
 	var stored bool
 	err := s.withConn(ctx, func(conn *pgx.Conn) (err error) {
-		stored, err = state.For(&s.outbox).StoreRouting(ctx, conn, own, s.shared.Continuity.Process())
+		stored, err = state.For(&s.outbox).StoreRouting(ctx, conn, own, s.shared.Leadership.Process())
 		return err
 	})
 

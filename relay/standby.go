@@ -78,7 +78,7 @@ func (s *sources) updateFitness(ctx context.Context) time.Duration {
 	s.standby.unconfirmed = false // verify may not get as far as the comparison
 	s.standby.incomplete = false
 	if s.standby.last.Has(state.ClusterVariable) {
-		s.pub.sink.Probe(ctx) // an idle client has not noticed if the cluster was replaced
+		s.producer.Probe(ctx) // an idle client has not noticed if the cluster was replaced
 	}
 
 	err := s.verify(ctx, previous != nil)

@@ -75,7 +75,7 @@ func (t *topicMonitor) check(ctx context.Context) error {
 		return err
 	}
 
-	writable, err := src.pub.sink.WritableTopics(ctx, t.awaited)
+	writable, err := src.producer.WritableTopics(ctx, t.awaited)
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func (t *topicMonitor) readAwaited(ctx context.Context) error {
 	})
 
 	// Checking a topic can create it, and a dead letter may be older than ROUTER_TOPIC_ALLOW.
-	t.awaited = slices.DeleteFunc(t.awaited, func(topic string) bool { return !src.pub.router.Allows(topic) })
+	t.awaited = slices.DeleteFunc(t.awaited, func(topic string) bool { return !src.routes.Allows(topic) })
 	if err == nil && unwritten == 0 {
 		t.readAt = key
 	}

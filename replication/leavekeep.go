@@ -37,14 +37,14 @@ const (
 type keptRows struct {
 	*sweep
 	page     int64 // markPages has passed the pages before it
-	progress delivery.KeptRows
+	progress KeptRows
 }
 
 // markKeptRows replaces the reconciliation scan in a session that leaves keep. It returns when ctx is cancelled, or
 // when it has requested the restart.
 func (st *settling) markKeptRows(ctx context.Context) {
 	st.log.Info("changing from RELAY_AFTER_PUBLISH=keep: marking the rows that are already published")
-	defer st.shared.KeptRows.Store(nil)
+	defer st.source.keptRows.Store(nil)
 
 	kept := &keptRows{sweep: &sweep{session: st, position: &sweepPosition{rows: table.RangeRows, fullPass: true}}}
 	for lastError := ""; ; {
@@ -69,7 +69,7 @@ func (st *settling) markKeptRows(ctx context.Context) {
 // report passes the progress to the monitor.
 func (k *keptRows) report(waitsFor string) {
 	k.progress.WaitsFor = waitsFor
-	k.session.shared.KeptRows.Store(new(k.progress))
+	k.session.source.keptRows.Store(new(k.progress))
 }
 
 // markAll returns nil once every row that keep has published is marked, and the new setting is stored.

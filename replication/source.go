@@ -41,6 +41,9 @@ type Options struct {
 	Keeper   *slotlifecycle.Keeper // provides the slot
 	Registry prometheus.Registerer
 
+	// OnTakeoverRequest, if set, is the OnRequest of a standby's leader.Lock.
+	OnTakeoverRequest func() bool
+
 	Sweep    time.Duration // interval of the reconciliation scan; 0 disables it
 	Owed     int           // how many published rows may wait to be marked or deleted
 	Patience time.Duration // how long a stopping relay keeps settling those rows
@@ -51,13 +54,15 @@ type Options struct {
 
 // Source streams one table and carries the resume state from one session to the next.
 type Source struct {
-	cfg        Config
-	Outbox     table.Outbox
-	Shared     *delivery.Shared
-	keeper     *slotlifecycle.Keeper
-	stateTable state.Table
-	metrics    *metrics
-	state      atomic.Pointer[State]
+	cfg               Config
+	Outbox            table.Outbox
+	Shared            *delivery.Shared
+	keeper            *slotlifecycle.Keeper
+	stateTable        state.Table
+	metrics           *metrics
+	onTakeoverRequest func() bool
+	keptRows          atomic.Pointer[KeptRows]
+	state             atomic.Pointer[State]
 
 	sweep         time.Duration
 	maxUnsettled  int
@@ -111,7 +116,8 @@ func New(o Options) (*Source, error) {
 
 	src := &Source{
 		cfg: o.Config, Outbox: *o.Shared.Outbox, Shared: o.Shared, keeper: o.Keeper, stateTable: state.For(o.Shared.Outbox),
-		sweep: o.Sweep, maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
+		onTakeoverRequest: o.OnTakeoverRequest,
+		sweep:             o.Sweep, maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}
 	src.timeout.value = minSenderTimeout
 	src.next.discarded = make(map[checkpoint.Row]bool)

@@ -18,9 +18,8 @@ type debezium struct {
 	envelope           []field // fields next to the payload; if empty, the value is the bare payload
 	expand, tombstones bool
 	expander           expander
-	tooLarge           func(topic string) error // see LimitExpansion
-	trace              int                      // 1-based index of traceColumn in Event.Columns
-	namespace          string                   // prefix of the envelope's schema name, with its dot
+	trace              int    // 1-based index of traceColumn in Event.Columns
+	namespace          string // prefix of the envelope's schema name, with its dot
 	renames            []rename
 	modes              typeModes
 	legacy             bool // ignore column definitions

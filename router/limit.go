@@ -1,14 +1,13 @@
 package router
 
 // LimitExpansion makes Route stop building a value of more than limit bytes with ROUTER_EXPAND_JSON, and return
-// the error of tooLarge instead. A limit of 0 is none.
+// an *ExpansionError instead. A limit of 0 is none.
 //
 // Only this conversion can grow faster than its payload: a schema repeats the path of each nested object, and an
 // array repeats each field's name in all its elements.
-func (r *Router) LimitExpansion(limit int, tooLarge func(topic string) error) {
+func (r *Router) LimitExpansion(limit int) {
 	if r.debezium != nil && r.debezium.expand {
 		r.debezium.expander.limit = limit
-		r.debezium.tooLarge = tooLarge
 	}
 }
 
@@ -19,7 +18,7 @@ func (e *expander) exceeded(dst []byte) bool { return e.limit > 0 && len(dst)-e.
 // checkSize must follow write, which leaves an incomplete value if it exceeds the limit.
 func (d *debezium) checkSize(rec *Record, topic string) error {
 	if d != nil && d.expander.limit > 0 && len(rec.Value) > d.expander.limit {
-		return d.tooLarge(topic)
+		return &ExpansionError{Topic: topic, Limit: d.expander.limit}
 	}
 	return nil
 }

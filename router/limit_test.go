@@ -11,14 +11,12 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-var errTooLarge = errors.New("too large")
-
 func routeLimited(t *testing.T, cfg Config, limit int, payload string) (rec Record, err error) {
 	t.Helper()
 	cfg.Format = formatDebezium
 	cfg.ExpandJSON = "true"
 	r := newRouter(t, cfg)
-	r.LimitExpansion(limit, func(topic string) error { return fmt.Errorf("%s: %w", topic, errTooLarge) })
+	r.LimitExpansion(limit)
 
 	ev := event()
 	ev.Payload = []byte(payload)
@@ -39,24 +37,28 @@ func TestExpansionStopsAtTheLimit(t *testing.T) {
 
 	deep := strings.Repeat(`{"a":`, 9000) + "1" + strings.Repeat("}", 9000)
 	for name, c := range map[string]struct {
-		cfg     Config
-		payload string
-		want    error
+		cfg      Config
+		payload  string
+		tooLarge bool
 	}{
-		"deep schema":                {Config{ValueConverter: "json-schema"}, deep, errTooLarge},
-		"deep schema in envelope":    {Config{ValueConverter: "json-schema", Envelope: "version=1"}, deep, errTooLarge},
-		"long name above structs":    {Config{ValueConverter: "json-schema"}, "{" + long + ":" + fields("{}") + "}", errTooLarge},
-		"long name above scalars":    {Config{ValueConverter: "json-schema"}, "{" + long + ":" + fields("1") + "}", nil},
-		"field that elements lack":   {Config{ValueConverter: "json"}, `{"a":[{` + long + ":1}" + strings.Repeat(",{}", 5000) + "]}", errTooLarge},
-		"deep, but without a schema": {Config{ValueConverter: "json"}, deep, nil},
+		"deep schema":                {Config{ValueConverter: "json-schema"}, deep, true},
+		"deep schema in envelope":    {Config{ValueConverter: "json-schema", Envelope: "version=1"}, deep, true},
+		"long name above structs":    {Config{ValueConverter: "json-schema"}, "{" + long + ":" + fields("{}") + "}", true},
+		"long name above scalars":    {Config{ValueConverter: "json-schema"}, "{" + long + ":" + fields("1") + "}", false},
+		"field that elements lack":   {Config{ValueConverter: "json"}, `{"a":[{` + long + ":1}" + strings.Repeat(",{}", 5000) + "]}", true},
+		"deep, but without a schema": {Config{ValueConverter: "json"}, deep, false},
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		rec, err := routeLimited(t, c.cfg, 1<<20, c.payload)
 		runtime.ReadMemStats(&after)
 
-		if !errors.Is(err, c.want) || (err != nil && (rec.Value != nil || strings.HasPrefix(err.Error(), ":"))) {
-			t.Errorf("%s: error %v and a value of %d bytes, want %v with the topic", name, err, len(rec.Value), c.want)
+		rejection, rejected := errors.AsType[*ExpansionError](err)
+		switch {
+		case !c.tooLarge && err != nil:
+			t.Errorf("%s: %v", name, err)
+		case c.tooLarge && (!rejected || rejection.Topic == "" || rec.Value != nil):
+			t.Errorf("%s: error %v and a value of %d bytes, want an ExpansionError with the topic", name, err, len(rec.Value))
 		}
 		if allocated := after.TotalAlloc - before.TotalAlloc; allocated > 32<<20 {
 			t.Errorf("%s: allocated %d MiB", name, allocated>>20)

@@ -74,7 +74,7 @@ func TestReferencesAndIDsBelongToTheSubjectsContext(t *testing.T) {
 		if err != nil || s.Reason != nil {
 			t.Fatalf("%s: %+v, %v", subject, s, err)
 		}
-		if got, err := s.encoder.Append(nil, []byte(payload), 100); string(got) != want {
+		if got, err := s.Encoder.Append(nil, []byte(payload), 100); string(got) != want {
 			t.Errorf("%s: %q, %v; want %q", subject, got, err, want)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/config"
+	"walrelay/delivery"
 	"walrelay/relay"
 	"walrelay/runner/http"
 )
@@ -127,7 +128,7 @@ type process struct {
 
 // newProcess creates the relay and binds the HTTP port. trace may be nil. relay.New does not
 // connect, so its errors are reported as configuration problems.
-func newProcess(cfg config.Config, log *slog.Logger, trace relay.Trace) (*process, error) {
+func newProcess(cfg config.Config, log *slog.Logger, trace delivery.Trace) (*process, error) {
 	reg := processRegistry()
 	o := cfg.RelayOptions()
 	o.Registry = reg

@@ -7,6 +7,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/statement"
@@ -25,7 +26,7 @@ type backgroundRetry struct {
 	paused  []string
 	fewRows bool // the dead letters exceed one batch only in bytes
 
-	conn         *delivery.LockedConn // nil before the first step
+	conn         *batch.LockedConn // nil before the first step
 	pass         *retryPass
 	began        time.Time
 	published    uint64
@@ -37,7 +38,7 @@ type backgroundRetry struct {
 // topic could stay diverted forever.
 //
 // It replaces a background discard, which the session after the retry starts again.
-func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
+func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *batch.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
 	remainder := rt.remainder
 	rt.remainder = false
 	if remainder || !rt.shared.AllowsBackgroundRetry() || rows <= 1 {
@@ -62,13 +63,13 @@ func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *delivery.Lock
 }
 
 // fitsOneBatch reads the first batch, because the stored size of compressed rows says little about their text.
-func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *delivery.LockedConn, rows int) (bool, error) {
-	reader, err := delivery.NewBatchReader(ctx, conn, r.retrier.selectPublishable(r.info, r.schema))
+func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *batch.LockedConn, rows int) (bool, error) {
+	reader, err := batch.NewReader(ctx, conn, r.retrier.selectPublishable(r.info, r.schema))
 	if err != nil {
 		return false, err
 	}
 
-	b, err := reader.Read(ctx, delivery.ArrayLiteral(r.paused))
+	b, err := reader.Read(ctx, batch.ArrayLiteral(r.paused))
 	if err != nil {
 		return false, err
 	}
@@ -88,7 +89,7 @@ func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.
 
 	rt := r.retrier
 	p := r.pass.publisher
-	p.Record = new(delivery.BatchRecord)
+	p.Record = new(batch.Record)
 	p.AlsoListed = host.Record.Unsettled
 	p.Record.Restore(host.Record)
 
@@ -139,7 +140,7 @@ func (r *backgroundRetry) Close() {
 
 func (r *backgroundRetry) publishBatch(stopCtx, abortCtx context.Context) (delivery.RetryStatus, error) {
 	p := r.pass.publisher
-	b, err := p.Read(abortCtx, delivery.ArrayLiteral(r.paused))
+	b, err := p.Read(abortCtx, batch.ArrayLiteral(r.paused))
 	if err != nil {
 		return delivery.RetryFinished, err
 	}
@@ -191,7 +192,7 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 
 // hasPendingOutboxRows reports whether the outbox row of a dead letter in the batch may be pending.
 // The host could read that row after its dead letter is published, and would queue it again.
-func (r *backgroundRetry) hasPendingOutboxRows(ctx context.Context, b *delivery.Batch) (bool, error) {
+func (r *backgroundRetry) hasPendingOutboxRows(ctx context.Context, b *batch.Batch) (bool, error) {
 	if r.retrier.configured.AfterPublish == checkpoint.Keep && !r.retrier.polls() {
 		return false, nil // such a stream settles no rows, and never reopens a dead letter
 	}

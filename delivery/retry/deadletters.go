@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/deadletter/writesql"
@@ -67,13 +68,13 @@ func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info t
 }
 
 // survey counts the dead letters. Between its ranges, it keeps the advisory lock and gives other pooled tables their turn.
-func (rt *Retrier) survey(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) (deadletter.Survey, error) {
+func (rt *Retrier) survey(ctx context.Context, locked *batch.LockedConn, table deadletter.Schema) (deadletter.Survey, error) {
 	yielded := time.Now()
 	return deadletter.For(rt.marking).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
 		if time.Since(yielded) < maxSurveyTurn {
 			return nil
 		}
-		if err := rt.shared.Host.Wait(ctx, 0); err != nil {
+		if err := rt.waiter.Wait(ctx, 0); err != nil {
 			return err
 		}
 		yielded = time.Now()
@@ -84,7 +85,7 @@ func (rt *Retrier) survey(ctx context.Context, locked *delivery.LockedConn, tabl
 const maxSurveyTurn = 100 * time.Millisecond
 
 // loadDeadLetters reads what a session must know about the dead letters before it reads rows.
-func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *delivery.LockedConn, table deadletter.Schema) error {
+func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn, table deadletter.Schema) error {
 	store := deadletter.For(rt.marking)
 	letters := rt.shared.DeadLetters
 	survey, err := rt.survey(ctx, locked, table)
@@ -151,7 +152,7 @@ func (rt *Retrier) checkUnused(ctx context.Context, conn *pgx.Conn, why string) 
 	return err
 }
 
-func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
+func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *batch.LockedConn, info table.Info, table deadletter.Schema,
 	paused []string) error {
 	store := deadletter.For(rt.configured)
 	conn := locked.Conn
@@ -199,21 +200,21 @@ func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked 
 }
 
 // runRetryPass publishes all publishable dead letters before the session reads rows.
-func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *delivery.LockedConn, info table.Info, table deadletter.Schema,
+func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *batch.LockedConn, info table.Info, table deadletter.Schema,
 	survey deadletter.Survey, paused []string) error {
 	r, err := rt.newRetryPass(stopCtx, locked, info, table)
 	if err != nil {
 		return err
 	}
 
-	r.publisher.AlsoListed = rt.shared.Carried.Unsettled
+	r.publisher.AlsoListed = rt.shared.Leadership.Carried()
 
 	// With RELAY_AFTER_PUBLISH=keep, only polling and a handover settle outbox rows.
 	r.adoptsRows = rt.shared.Guarantee.Transactional() && (rt.configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || rt.shared.Copying())
 	began := time.Now()
 	published := rt.shared.Settled.Rows
 
-	filter := delivery.ArrayLiteral(paused)
+	filter := batch.ArrayLiteral(paused)
 	for more := true; more; {
 		more, err = r.advance(stopCtx, abortCtx, survey, filter)
 		if err != nil {
@@ -252,9 +253,9 @@ func (rt *Retrier) logPublished(rows uint64, began time.Time) {
 }
 
 // selectDeadLetters selects the dead letters that meet a condition, oldest first.
-func (rt *Retrier) selectDeadLetters(info table.Info, schema *deadletter.Schema, where string) delivery.Query {
+func (rt *Retrier) selectDeadLetters(info table.Info, schema *deadletter.Schema, where string) batch.Query {
 	from := rt.marking.Table.DeadLetters()
-	return delivery.Query{
+	return batch.Query{
 		Table: from, Keys: schema.Keys, Order: []string{deadletter.OrderColumn}, Where: where,
 		FingerprintSQL: "to_regclass(" + postgres.Literal(from.SQL()) + ")::oid::text", Fingerprint: strconv.FormatUint(uint64(schema.OID), 10),
 		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(rt.shared.RowLimit),

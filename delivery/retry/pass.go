@@ -9,6 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
@@ -20,7 +21,7 @@ import (
 // handler and the settler of its publisher.
 type retryPass struct {
 	*settle.Settler
-	publisher *delivery.BatchPublisher
+	publisher *batch.Publisher
 	retrier   *Retrier
 	info      table.Info
 	schema    deadletter.Schema
@@ -33,7 +34,7 @@ type retryPass struct {
 }
 
 // selectPublishable selects the dead letters that are ready to be published.
-func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) delivery.Query {
+func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) batch.Query {
 	where := deadletter.For(rt.configured).PublishableSQL(schema, rt.shared.DeadLetters.Buffer.BlocksKeys())
 	q := rt.selectDeadLetters(info, schema.ForPublishing(), where)
 	q.Check = schema.CheckComplete
@@ -41,10 +42,10 @@ func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) 
 }
 
 // newRetryPass prepares a publisher whose filter is the paused topics.
-func (rt *Retrier) newRetryPass(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema) (r *retryPass, err error) {
+func (rt *Retrier) newRetryPass(ctx context.Context, conn *batch.LockedConn, info table.Info, schema deadletter.Schema) (r *retryPass, err error) {
 	store := deadletter.For(rt.configured)
 	r = &retryPass{Settler: store.NewSettler(conn.Conn, info, schema), retrier: rt, info: info, schema: schema}
-	r.publisher, err = delivery.NewBatchPublisher(ctx, conn, rt.selectPublishable(info, schema), r, r, rt.record)
+	r.publisher, err = batch.NewPublisher(ctx, conn, rt.selectPublishable(info, schema), r, r, rt.record)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +54,7 @@ func (rt *Retrier) newRetryPass(ctx context.Context, conn *delivery.LockedConn, 
 	return r, nil
 }
 
-func (r *retryPass) Begin(b *delivery.Batch) {
+func (r *retryPass) Begin(b *batch.Batch) {
 	r.blocked = settle.BlockedKeys{}
 	withdraw := func(ev *outbox.Event, row checkpoint.Row, token uint64, why error) delivery.Follows {
 		_ = r.Reject(b, ev, row, token, why) // always nil
@@ -64,12 +65,12 @@ func (r *retryPass) Begin(b *delivery.Batch) {
 
 func (r *retryPass) Identify(ev *outbox.Event) checkpoint.Row { return r.schema.RowOf(ev) }
 
-func (r *retryPass) Admit(_ *delivery.Batch, ev *outbox.Event, _ checkpoint.Row) bool {
+func (r *retryPass) Admit(_ *batch.Batch, ev *outbox.Event, _ checkpoint.Row) bool {
 	letters := r.retrier.shared.DeadLetters
 	return r.blocked.Len() == 0 || !r.blocked.Blocks(letters.Topic(ev), letters.Key(ev), outbox.Position{})
 }
 
-func (r *retryPass) Reject(b *delivery.Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
+func (r *retryPass) Reject(b *batch.Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
 	letters := r.retrier.shared.DeadLetters
 	cause := delivery.CauseOf(why)
 	topic := letters.Topic(ev)
@@ -101,9 +102,7 @@ func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, ou
 	}
 
 	pending, err := r.pendingOutboxRows(ctx, letters)
-	carried := &r.retrier.shared.Carried
-	carried.Unsettled = append(carried.Unsettled, pending...)
-	r.publisher.AlsoListed = carried.Unsettled
+	r.publisher.AlsoListed = r.retrier.shared.Leadership.CarryAlso(pending)
 	return outcomes, err
 }
 

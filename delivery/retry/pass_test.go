@@ -6,6 +6,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/outbox"
 )
 
@@ -32,7 +33,7 @@ func TestRejectedRetryBlocksTheRestOfItsBatch(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		b := &delivery.Batch{Window: &delivery.Window{Tracker: tracker}}
+		b := &batch.Batch{Window: &delivery.Window{Tracker: tracker}}
 		row := checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}
 		rejected := event("t", "a")
 		rejected.KeyUnread = c.keyUnread

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/table"
 )
@@ -14,7 +14,7 @@ const purgeRetryDelay = time.Hour
 
 // purge deletes expired dead letters. Unlike the other steps of a session's start, it protects neither delivery nor
 // order, so its failure is only logged. It returns an error if the session cannot continue.
-func (rt *Retrier) purge(ctx context.Context, locked *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
+func (rt *Retrier) purge(ctx context.Context, locked *batch.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
 	store := deadletter.For(rt.configured)
 	return survey.Each(ctx, survey.With(deadletter.ExpiredRows), func(r deadletter.Range) error {
 		if time.Now().Before(rt.nextPurge) {

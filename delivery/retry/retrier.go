@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres/table"
 )
 
@@ -19,20 +20,21 @@ import (
 // Only the active session's goroutine calls it.
 type Batches interface {
 	// Borrow wraps a connection that the caller continues to own. lock verifies the advisory lock, and is nil if conn holds it.
-	Borrow(ctx context.Context, conn *pgx.Conn, lock func(context.Context) error) (*delivery.LockedConn, error)
+	Borrow(ctx context.Context, conn *pgx.Conn, lock func(context.Context) error) (*batch.LockedConn, error)
 	// PublishNext reads, publishes and settles one batch. It returns nil if there were no rows.
-	PublishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (*delivery.Batch, error)
+	PublishNext(stopCtx, abortCtx context.Context, p *batch.Publisher, filter []byte) (*batch.Batch, error)
 	// YieldToPause returns delivery.ErrOperatorRequest if that batch was delayed, and the session should end to apply a pause.
-	YieldToPause(context.Context, *delivery.BatchPublisher, *delivery.Batch) error
+	YieldToPause(context.Context, *batch.Publisher, *batch.Batch) error
 }
 
 // Options configures a Retrier.
 type Options struct {
 	Shared    *delivery.Shared
 	Batches   Batches
+	Waiter    batch.Waiter
 	BatchRows int
-	Polls     func() bool           // reports whether the active session is polling
-	Record    *delivery.BatchRecord // the checkpoint record of all batches, in exactly-once
+	Polls     func() bool   // reports whether the active session is polling
+	Record    *batch.Record // the checkpoint record of all batches, in exactly-once
 
 	Configured *table.Outbox // for operations that must respect RELAY_AFTER_PUBLISH=keep
 	Marking    *table.Outbox // the same outbox, in which mark stands for keep
@@ -42,9 +44,10 @@ type Options struct {
 type Retrier struct {
 	shared     *delivery.Shared
 	batches    Batches
+	waiter     batch.Waiter
 	batchRows  int
 	polls      func() bool
-	record     *delivery.BatchRecord
+	record     *batch.Record
 	configured *table.Outbox
 	marking    *table.Outbox
 
@@ -64,6 +67,7 @@ type Retrier struct {
 func New(o Options) *Retrier {
 	return &Retrier{
 		shared:     o.Shared,
+		waiter:     o.Waiter,
 		batches:    o.Batches,
 		batchRows:  o.BatchRows,
 		polls:      o.Polls,

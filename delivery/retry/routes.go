@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/table"
 )
@@ -17,10 +18,10 @@ const minRoutedRows = 1000
 
 // routeDeadLetters passes the waiting dead letters through the router, and stores their topics and keys
 // where these differ. It skips those that this relay has routed before, unless they have changed.
-func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
+func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *batch.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
 	store := deadletter.For(rt.marking)
 	routing := schema.ForRouting()
-	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, rt.shared.Carried.Routed)
+	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, rt.shared.Leadership.Routed())
 	if err != nil {
 		return err
 	}
@@ -29,7 +30,7 @@ func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *delivery.LockedCo
 	changed.Tag = "letter-routes"
 	changed.MinRows = minRoutedRows
 
-	reader, err := delivery.NewBatchReader(ctx, conn, changed)
+	reader, err := batch.NewReader(ctx, conn, changed)
 	if err != nil {
 		return err
 	}
@@ -41,12 +42,12 @@ func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *delivery.LockedCo
 		return err
 	}
 
-	rt.shared.Carried.Routed = horizon
+	rt.shared.Leadership.SetRouted(horizon)
 	return nil
 }
 
 // routeRange routes the dead letters of a range that have changed since a transaction.
-func (rt *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
+func (rt *Retrier) routeRange(ctx context.Context, reader *batch.Reader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
 	store := deadletter.For(rt.marking)
 	conn := reader.Conn
 	for last := r.First - 1; last < r.Last; {
@@ -63,7 +64,7 @@ func (rt *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader,
 		if err != nil {
 			return err
 		}
-		if len(routes) > 0 || time.Since(conn.VerifiedAt) >= delivery.PingInterval {
+		if len(routes) > 0 || time.Since(conn.VerifiedAt) >= batch.PingInterval {
 			if err := conn.Ping(ctx); err != nil {
 				return err
 			}
@@ -72,7 +73,7 @@ func (rt *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader,
 		if err := store.UpdateRoutes(ctx, conn.Conn, *routing, routes); err != nil {
 			return err
 		}
-		if err := rt.shared.Host.Wait(ctx, 0); err != nil {
+		if err := rt.waiter.Wait(ctx, 0); err != nil {
 			return err
 		}
 	}
@@ -81,7 +82,7 @@ func (rt *Retrier) routeRange(ctx context.Context, reader *delivery.BatchReader,
 
 // changedRoutes returns the routes of a batch that differ from the stored ones, and the number of its
 // last dead letter.
-func (rt *Retrier) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (routes []deadletter.Route, last int64, err error) {
+func (rt *Retrier) changedRoutes(b *batch.Batch, routing *deadletter.Schema) (routes []deadletter.Route, last int64, err error) {
 	letters := rt.shared.DeadLetters
 	moved := 0
 	for i := range b.Len() {

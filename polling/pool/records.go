@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/internal/timing"
 	"walrelay/postgres/leader"
 	"walrelay/postgres/shard"
@@ -56,7 +56,7 @@ func (t *Table) abandonForRequest() {
 
 // Await ends the turn, and takes the next one after one of the events, a signal of the producer or
 // a few seconds. The worker verifies the lock meanwhile.
-func (t *Table) Await(abortCtx context.Context, events delivery.Awaited) (verify bool, err error) {
+func (t *Table) Await(abortCtx context.Context, events batch.Awaited) (verify bool, err error) {
 	if !t.HasTurn() { // an earlier wait has lost the connection
 		return false, ErrDisconnected
 	}

@@ -9,9 +9,9 @@ import (
 type work uint8
 
 const (
-	resuming work = iota // it completes a batch or a session, which frees memory or a lock
-	polling              // it continues a session that holds the advisory lock
-	starting             // it opens a session, which takes about twenty round trips
+	resuming   work = iota // it completes a batch or a session, which frees memory or a lock
+	continuing             // it continues a session that holds the advisory lock
+	starting               // it opens a session, which takes about twenty round trips
 
 	kindsOfWork
 )
@@ -41,11 +41,11 @@ func (s *scheduler) remove(t *Table) {
 func (s *scheduler) next(all bool) *Table {
 	// The chosen kind forgets its debt, which the other has not claimed. Otherwise an hour of polls would
 	// entitle starts to an hour.
-	switch polls, starts := len(s.queues[polling]) > 0, len(s.queues[starting]) > 0; {
+	switch polls, starts := len(s.queues[continuing]) > 0, len(s.queues[starting]) > 0; {
 	case len(s.queues[resuming]) > 0:
 		s.current = resuming
 	case all && polls && (s.credit > 0 || !starts):
-		s.current = polling
+		s.current = continuing
 		s.credit = max(s.credit, 0)
 	case all && starts:
 		s.current = starting

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/delivery"
+	"walrelay/polling"
 	"walrelay/postgres"
 	"walrelay/postgres/leader"
 	"walrelay/postgres/shard"
@@ -54,7 +54,7 @@ func restartWorker(t *testing.T, start, poll time.Duration, backlog bool) (r res
 			table := p.Add(oid, "")
 			sessions.Go(func() {
 				defer table.Close()
-				conn, err := table.Open(ctx, delivery.HostedSession{})
+				conn, err := table.Open(ctx, polling.HostedSession{})
 				if err == nil {
 					err = table.Acquire(ctx, leader.New(conn.PgConn(), oid, shard.ID{}), func() {})
 				}

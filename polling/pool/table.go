@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/delivery"
+	"walrelay/polling"
 	"walrelay/postgres"
 	"walrelay/postgres/leader"
 	"walrelay/postgres/statement"
@@ -40,7 +40,7 @@ var ErrDisconnected = errors.New("the connection was lost during the turn of a t
 // Table is the place of one table in a pool. It has one session at a time, from Open to Close, whose
 // goroutine alone calls the methods that take or need a turn.
 type Table struct {
-	inserts     delivery.Inserts
+	inserts     polling.Inserts
 	worker      *worker
 	oid         uint32
 	publication string
@@ -56,15 +56,15 @@ type Table struct {
 		deferred []context.CancelFunc // called at the end of the turn
 	}
 
-	session  delivery.HostedSession
+	session  polling.HostedSession
 	conn     *connection  // nil between sessions
 	lock     *leader.Lock // nil unless the session may hold it
 	settings string       // of the connection at the end of the last turn
 }
 
 // Hosting returns the values by which the table's polling adapts to the pool.
-func (t *Table) Hosting() delivery.Hosting {
-	return delivery.Hosting{IdleInterval: t.IdleInterval, TableCheckInterval: tableCheckInterval, Histogram: t.Histogram, Err: t.Err,
+func (t *Table) Hosting() polling.Hosting {
+	return polling.Hosting{IdleInterval: t.IdleInterval, TableCheckInterval: tableCheckInterval, Histogram: t.Histogram, Err: t.Err,
 		Cycles: t.worker.pool.options.Cycles, Inserts: &t.inserts, UsesSlot: t.worker.pool.options.Slot, Woken: t.Woken}
 }
 
@@ -98,7 +98,7 @@ func (t *Table) Err() error {
 }
 
 // Open starts a session and waits for its first turn. Call Close even if it fails.
-func (t *Table) Open(ctx context.Context, s delivery.HostedSession) (*pgx.Conn, error) {
+func (t *Table) Open(ctx context.Context, s polling.HostedSession) (*pgx.Conn, error) {
 	t.session = s
 	t.settings = statement.DefaultSettings
 	t.requested.Store(false)
@@ -172,7 +172,7 @@ func (t *Table) Wait(ctx context.Context, d time.Duration) error {
 		return ErrDisconnected
 	}
 
-	kind := polling
+	kind := continuing
 	if t.lock == nil { // a standby, whose start continues once it has the lock
 		kind = starting
 	}
@@ -286,7 +286,7 @@ func (t *Table) Close() {
 		t.endTurn()
 	}
 
-	t.session = delivery.HostedSession{}
+	t.session = polling.HostedSession{}
 	t.conn = nil
 	t.lock = nil
 }

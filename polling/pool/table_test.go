@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"testing"
 
-	"walrelay/delivery"
+	"walrelay/delivery/batch"
 )
 
 // A batch waits for its records again after a wait that has lost the connection, and with it the turn.
@@ -14,7 +14,7 @@ func TestTableWithoutATurnDoesNotEndThatOfAnother(t *testing.T) {
 	disconnected := &Table{worker: w}
 	holder := &Table{worker: w}
 	holder.setHolder(holder)
-	if _, err := disconnected.Await(t.Context(), delivery.Awaited{}); !errors.Is(err, ErrDisconnected) {
+	if _, err := disconnected.Await(t.Context(), batch.Awaited{}); !errors.Is(err, ErrDisconnected) {
 		t.Errorf("Await returned %v", err)
 	}
 	if err := disconnected.Wait(t.Context(), 0); !errors.Is(err, ErrDisconnected) {

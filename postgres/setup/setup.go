@@ -4,7 +4,6 @@ package setup
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -57,20 +56,6 @@ func (s Settings) valueLimit() int {
 	return s.RowLimit
 }
 
-// ExpansionError rejects a row whose record has grown too large to be sent.
-type ExpansionError struct {
-	Topic string
-	Limit int // bytes
-}
-
-func (e *ExpansionError) Error() string {
-	return fmt.Sprintf("topic %q: the record takes more than %d bytes with ROUTER_EXPAND_JSON: "+
-		"raise KAFKA_MAX_MESSAGE_BYTES, and the topic's max.message.bytes if that is lower", e.Topic, e.Limit)
-}
-
-// DeadLetter returns the topic and the error code, which are those of a record that the sink finds too large.
-func (e *ExpansionError) DeadLetter() (topic, code string) { return e.Topic, "too_large" }
-
 // ForReading returns the settings for a command that only reads rows. Its role needs no privilege to change them.
 func (s Settings) ForReading() Settings {
 	s.readOnly = true
@@ -101,8 +86,7 @@ func Routed(s Settings) (*table.Outbox, *router.Router, error) {
 		return nil, nil, err
 	}
 
-	limit := s.valueLimit()
-	r.LimitExpansion(limit, func(topic string) error { return &ExpansionError{Topic: topic, Limit: limit} })
+	r.LimitExpansion(s.valueLimit())
 
 	o.ExtraColumns = r.Columns()
 	o.MissingColumn = r.Missing

@@ -25,8 +25,8 @@ func TestExpandedValueIsLimited(t *testing.T) {
 		}
 
 		err = r.Route(&outbox.Event{Payload: []byte(payload), PayloadType: pgtype.JSONOID}, new(router.Record))
-		rejected, ok := errors.AsType[*ExpansionError](err)
-		if encoded != (err == nil) || (!encoded && (!ok || *rejected != ExpansionError{Topic: "orders", Limit: 4096})) {
+		rejected, ok := errors.AsType[*router.ExpansionError](err)
+		if encoded != (err == nil) || (!encoded && (!ok || *rejected != router.ExpansionError{Topic: "orders", Limit: 4096})) {
 			t.Errorf("encoded %t: error %v", encoded, err)
 		}
 	}

@@ -10,13 +10,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/replication"
 )
 
 // gapNotice is how long Status.ToDo warns that events in a range of undelivered WAL may be missing.
@@ -145,7 +145,7 @@ func Peek(ctx context.Context, t Target) (Status, error) {
 	return s, nil
 }
 
-func (s *Status) addSample(t *Target, latest *sample, lag time.Duration, marking *delivery.KeptRows) {
+func (s *Status) addSample(t *Target, latest *sample, lag time.Duration, marking *replication.KeptRows) {
 	s.Waits = latest.backlog(lag)
 	s.ToDo = append(s.ToDo, latest.toDo()...)
 	if latest.LeavingKeep {
@@ -243,7 +243,7 @@ func (s *sample) awaitingTopic() (rows int64) {
 }
 
 // leavingKeepToDo describes the change from keep. Only the leader knows its progress, so kept is nil in other relays.
-func leavingKeepToDo(kept *delivery.KeptRows) ToDo {
+func leavingKeepToDo(kept *replication.KeptRows) ToDo {
 	todo := ToDo{"The change from RELAY_AFTER_PUBLISH=keep is in progress: a lost slot cannot be recovered automatically yet",
 		"none: a leader with mark completes it, once it has marked the rows that keep has published"}
 	if kept == nil {

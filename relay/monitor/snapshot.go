@@ -13,6 +13,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/replication"
 	"walrelay/sink"
 	"walrelay/sink/topicdelay"
 )
@@ -61,9 +62,9 @@ type Snapshot struct {
 	Unwritten     int     // dead letters that are not in their table yet
 	Unpublishable float64 // rows rejected since the start
 
-	RetentionErr error               // why the last retention round failed, or nil
-	LockedRow    *delivery.LockedRow // nil if there is none
-	KeptRows     *delivery.KeptRows  // nil unless this relay is marking the rows that keep has published
+	RetentionErr error                 // why the last retention round failed, or nil
+	LockedRow    *delivery.LockedRow   // nil if there is none
+	KeptRows     *replication.KeptRows // nil unless this relay is marking the rows that keep has published
 
 	KafkaErr          error     // why Kafka is unreachable
 	ThrottledSince    time.Time // zero unless Kafka is enforcing a quota

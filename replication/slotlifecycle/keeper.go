@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/internal/size"
 	"walrelay/postgres"
@@ -26,6 +27,7 @@ type Options struct {
 	Names        *slot.Names // the same as Shared.Outbox.Names
 	ExistingRows ExistingRows
 	Registry     prometheus.Registerer
+	TableRemoved func() bool // may be nil
 
 	MaxRetainedWAL size.Bytes // 0 is unlimited
 	Failover       bool       // create failover slots
@@ -46,6 +48,7 @@ type ExistingRows interface {
 type Keeper struct {
 	outbox       *table.Outbox
 	shared       *delivery.Shared
+	tableRemoved func() bool
 	log          *slog.Logger
 	slots        *slot.Manager
 	stateTable   state.Table
@@ -103,7 +106,7 @@ type lastStream struct {
 func New(o Options) *Keeper {
 	k := &Keeper{
 		outbox: o.Shared.Outbox, shared: o.Shared, log: o.Shared.Log, stateTable: state.For(o.Shared.Outbox),
-		existingRows: o.ExistingRows, mayPoll: o.MayPoll, gaps: newGapCounter(o.Registry),
+		tableRemoved: o.TableRemoved, existingRows: o.ExistingRows, mayPoll: o.MayPoll, gaps: newGapCounter(o.Registry),
 	}
 	k.slots = &slot.Manager{
 		Outbox: k.outbox, Names: o.Names, MaxRetainedWAL: o.MaxRetainedWAL, Failover: o.Failover, Log: k.log,
@@ -117,7 +120,7 @@ func New(o Options) *Keeper {
 }
 
 // Process identifies this process in walrelay_state.
-func (k *Keeper) Process() state.Process { return k.shared.Continuity.Process() }
+func (k *Keeper) Process() state.Process { return k.shared.Leadership.Process() }
 
 // StreamName identifies the stream that stored progress belongs to.
 func (k *Keeper) StreamName() string { return k.slots.Names.Stream() + k.stateTable.StreamSuffix() }
@@ -188,3 +191,11 @@ func (k *Keeper) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slo
 		return f(sql, info, status)
 	})
 }
+
+// StorePolled implements batch.PolledRows.
+func (k *Keeper) StorePolled(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
+	return k.polled.Store(ctx, conn, rows)
+}
+
+// PolledRowDeleted implements batch.PolledRows.
+func (k *Keeper) PolledRowDeleted() { k.ObserveDeletes(true) }

@@ -69,7 +69,7 @@ func (s *Start) ClaimLead(ctx context.Context) error {
 // succeed marks the record of polled rows in memory as incomplete if the last leader was another process, which may have
 // polled further rows. It must precede the write that replaces last, because that write may commit although it reports an error.
 func (p *Polled) succeed(last state.LastLeader) {
-	if last.Process != p.shared.Continuity.Process() {
+	if last.Process != p.shared.Leadership.Process() {
 		p.markIncomplete()
 	}
 }

@@ -97,7 +97,7 @@ func (w *Watcher) CheckPublication(ctx context.Context, conn *pgx.Conn, status s
 
 	if err := k.slots.CheckPublication(ctx, conn, status, w.info); err != nil {
 		distrust()
-		if removed := k.shared.TableRemoved; status.Omits() && (removed == nil || !removed()) {
+		if removed := k.tableRemoved; status.Omits() && (removed == nil || !removed()) {
 			_, gapErr := k.openGap(ctx, conn, w.info, publicationGap(w.record, status))
 			err = errors.Join(err, gapErr)
 		}

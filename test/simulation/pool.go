@@ -10,7 +10,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/delivery"
 	"walrelay/polling"
 	"walrelay/polling/pool"
 	"walrelay/postgres"
@@ -145,7 +144,7 @@ func (p *process) takeTurns(ctx context.Context) {
 	rng := rand.New(rand.NewPCG(p.w.plan.Seed, uint64(p.n)))
 	var stoppedAt time.Time // when the last turn found the outbox reported as stopped and drained, but with its lock
 	for ctx.Err() == nil {
-		conn, err := t.Open(ctx, delivery.HostedSession{})
+		conn, err := t.Open(ctx, polling.HostedSession{})
 		for err == nil {
 			select {
 			case <-p.pool.Stopped():

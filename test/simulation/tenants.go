@@ -11,7 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/delivery"
+	"walrelay/delivery/batch"
+	"walrelay/polling"
 	"walrelay/polling/pool"
 	"walrelay/postgres/leader"
 	"walrelay/postgres/shard"
@@ -71,7 +72,7 @@ func (t *tenant) run(ctx context.Context) {
 func (t *tenant) session(ctx context.Context) {
 	ctx, end := t.BetweenTurns(ctx)
 	defer end()
-	conn, err := t.Open(ctx, delivery.HostedSession{})
+	conn, err := t.Open(ctx, polling.HostedSession{})
 	if err == nil {
 		err = t.Acquire(ctx, leader.New(conn.PgConn(), t.oid, shard.ID{}), func() {})
 	}
@@ -109,7 +110,7 @@ func (t *tenant) publish(ctx context.Context) error {
 
 	kafka.Hurry()
 	for {
-		if _, err := t.Await(ctx, delivery.Awaited{Acked: r.done}); err != nil {
+		if _, err := t.Await(ctx, batch.Awaited{Acked: r.done}); err != nil {
 			return err
 		}
 		select {

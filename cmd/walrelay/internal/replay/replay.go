@@ -308,6 +308,6 @@ func isRowError(err error) bool {
 	_, unreadable := errors.AsType[*decoder.RowError](err)
 	_, unroutable := errors.AsType[*router.Unroutable](err)
 	_, skipped := errors.AsType[*sink.RowError](err)
-	_, expanded := errors.AsType[*setup.ExpansionError](err)
+	_, expanded := errors.AsType[*router.ExpansionError](err)
 	return unreadable || unroutable || skipped || expanded || errors.Is(err, errTooLarge)
 }

@@ -1,20 +1,21 @@
-package delivery
+package batch
 
 import (
 	"slices"
 	"testing"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 )
 
 // published returns an open batch of three rows.
-func published(t *testing.T, s *BatchRecord) *Batch {
+func published(t *testing.T, s *Record) *Batch {
 	b := newBatch(1, valueBuffer{})
 	b.record = s
 	for range 3 {
 		b.add([][]byte{{'x'}}, false)
 	}
-	if err := b.open(new(Shared)); err != nil {
+	if err := b.open(new(delivery.Shared)); err != nil {
 		t.Fatal(err)
 	}
 	return b
@@ -22,7 +23,7 @@ func published(t *testing.T, s *BatchRecord) *Batch {
 
 // The checkpoint record of a polling relay holds the stream position and all unsettled rows.
 func TestCheckpointPreservesStreamPosition(t *testing.T) {
-	s := new(BatchRecord)
+	s := new(Record)
 	stream := checkpoint.Saved{Timeline: 3, Source: 7, Position: checkpoint.Point{End: 100, XID: 5}}
 	from := stream
 	from.Unsettled = []checkpoint.Pending{{Row: checkpoint.Row{RowID: 1}, XID: 5}}
@@ -58,7 +59,7 @@ func TestCheckpointPreservesStreamPosition(t *testing.T) {
 
 // Rows in the checkpoint record count as published, so it must not list dead-lettered rows.
 func TestCheckpointOmitsDeadLetters(t *testing.T) {
-	s := new(BatchRecord)
+	s := new(Record)
 	s.Restore(checkpoint.Saved{})
 	b := published(t, s)
 	for i := range 3 {

@@ -1,4 +1,4 @@
-package delivery
+package batch
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/postgres"
 )
@@ -16,7 +17,7 @@ import (
 // Batch holds the rows of one query. Each batch tracks its in-flight rows in its own window, so that
 // a late acknowledgement cannot be attributed to a row of another batch.
 type Batch struct {
-	Window *Window
+	Window *delivery.Window
 	More   bool // the query may have further rows
 
 	// Set by Publish.
@@ -28,13 +29,13 @@ type Batch struct {
 
 	waitingSince time.Time // zero until the current row has to wait for the producer
 
-	reader *BatchReader
+	reader *Reader
 	rows   []row
 	buffer valueBuffer
 	values [][]byte // buffer returned by row
 	waiter *checkpoint.Waiter
 
-	record   *BatchRecord
+	record   *Record
 	finished atomic.Bool // every published row is settled or listed in record.rows
 }
 
@@ -56,8 +57,8 @@ func newBatch(columns int, t valueBuffer) *Batch {
 }
 
 // open creates the window that tracks the batch's rows in flight. Call it after the last add.
-func (b *Batch) open(shared *Shared) error {
-	b.Window = &Window{Shared: shared, Acker: b, Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: len(b.rows), Settles: true})}
+func (b *Batch) open(shared *delivery.Shared) error {
+	b.Window = &delivery.Window{Shared: shared, Acker: b, Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: len(b.rows), Settles: true})}
 	b.waiter = b.Window.Tracker.NewWaiter()
 	return b.Window.Tracker.Open(0, 0)
 }
@@ -132,7 +133,7 @@ func (b *Batch) Event(i int) (ev *outbox.Event, fault, err error) {
 	case read.fault != nil:
 		fault = read.fault
 	case fault == nil && read.large:
-		fault = &TooLargeError{Limit: b.reader.table.RowLimit}
+		fault = &delivery.TooLargeError{Limit: b.reader.table.RowLimit}
 	}
 
 	return ev, fault, nil
@@ -170,23 +171,23 @@ func (b *Batch) Save(token uint64, to *checkpoint.Saved) {
 	to.Ahead = append(ahead, to.Ahead...)
 }
 
-// BatchRecord is the exactly-once checkpoint record while batches are published. It lists the
+// Record is the exactly-once checkpoint record while batches are published. It lists the
 // published, unsettled rows, and preserves the stream's position, without which a later stream
 // would redeliver events.
-type BatchRecord struct {
+type Record struct {
 	stream checkpoint.Saved                     // the restored record, without its unsettled rows
 	rows   atomic.Pointer[[]checkpoint.Pending] // Save reads it on another goroutine
 }
 
 // Restore replaces the contents of the record.
-func (r *BatchRecord) Restore(from checkpoint.Saved) {
+func (r *Record) Restore(from checkpoint.Saved) {
 	r.rows.Store(new(from.Unsettled))
 	from.Unsettled = nil
 	r.stream = from
 }
 
 // Current returns the contents of the record between two batches.
-func (r *BatchRecord) Current() checkpoint.Saved {
+func (r *Record) Current() checkpoint.Saved {
 	saved := r.stream
 	if rows := r.rows.Load(); rows != nil {
 		saved.Unsettled = slices.Clone(*rows)

@@ -1,4 +1,4 @@
-package delivery
+package batch
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/settle"
 )
@@ -30,10 +31,10 @@ type Settler interface {
 
 // settle marks or deletes published rows; b is their batch, or nil. Locked rows go to p.Unsettled,
 // which polls exclude.
-func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Batch) error {
+func (p *Publisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Batch) error {
 	for part := range slices.Chunk(rows, settleRows) {
-		if store := p.table.StorePolled; store != nil {
-			if err := store(ctx, p.Conn.Conn, part); err != nil {
+		if polled := p.table.Polled; polled != nil {
+			if err := polled.StorePolled(ctx, p.Conn.Conn, part); err != nil {
 				return err
 			}
 		}
@@ -58,8 +59,8 @@ func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, 
 
 			// With RELAY_AFTER_PUBLISH=delete, a late statement of a former leader can remove a row too.
 			deleted := outcomes[i] == settle.Removed && row.XID == 0 && b != nil && p.table.Outbox.AfterPublish == checkpoint.Mark
-			if deleted && p.table.OnPolledRowDeleted != nil {
-				p.table.OnPolledRowDeleted()
+			if deleted && p.table.Polled != nil {
+				p.table.Polled.PolledRowDeleted()
 			}
 
 			done, err := p.table.HandleOutcome(row, outcomes[i], row.XID == 0)
@@ -81,7 +82,7 @@ func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, 
 		}
 
 		p.table.Metrics.Settled.Add(float64(n))
-		p.table.Settled.Rows += uint64(n)
+		p.table.Settled.AddRows(n)
 	}
 
 	p.table.Locked.Store(int64(len(p.Unsettled)))
@@ -94,7 +95,7 @@ func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, 
 }
 
 // settleBatch settles the acknowledged and dead-lettered rows of a batch.
-func (p *BatchPublisher) settleBatch(ctx context.Context, b *Batch) error {
+func (p *Publisher) settleBatch(ctx context.Context, b *Batch) error {
 	answered := b.Window.Drained() // Kafka has answered for every row, so Save can ignore the tracker
 	rows := b.Window.Tracker.Pending(nil, len(b.rows))
 	if p.OnPublished != nil {
@@ -109,7 +110,7 @@ func (p *BatchPublisher) settleBatch(ctx context.Context, b *Batch) error {
 }
 
 // SettleAgain retries the rows that were locked.
-func (p *BatchPublisher) SettleAgain(ctx context.Context) error {
+func (p *Publisher) SettleAgain(ctx context.Context) error {
 	rows := p.Unsettled
 	if len(rows) == 0 {
 		return nil
@@ -134,7 +135,7 @@ func (p *BatchPublisher) SettleAgain(ctx context.Context) error {
 }
 
 // WarnLocked logs, at most once a minute, that locked rows have stopped publishing.
-func (p *BatchPublisher) WarnLocked() {
+func (p *Publisher) WarnLocked() {
 	if time.Since(p.warned) < time.Minute {
 		return
 	}
@@ -144,12 +145,12 @@ func (p *BatchPublisher) WarnLocked() {
 }
 
 // RetryIn returns the time until SettleAgain is due.
-func (p *BatchPublisher) RetryIn() time.Duration { return time.Until(p.retryAt) }
+func (p *Publisher) RetryIn() time.Duration { return time.Until(p.retryAt) }
 
 // SettleWithin retries the locked rows until none is left or the limit has passed.
-func (p *BatchPublisher) SettleWithin(ctx context.Context, limit time.Duration) error {
+func (p *Publisher) SettleWithin(ctx context.Context, limit time.Duration) error {
 	for began := time.Now(); len(p.Unsettled) > 0 && time.Since(began) <= limit; {
-		if err := p.table.Host.Wait(ctx, p.RetryIn()); err != nil {
+		if err := p.table.Waiter.Wait(ctx, p.RetryIn()); err != nil {
 			return err
 		}
 		if err := p.SettleAgain(ctx); err != nil {
@@ -161,32 +162,32 @@ func (p *BatchPublisher) SettleWithin(ctx context.Context, limit time.Duration) 
 
 // AwaitSettled waits until no published row is locked, and keeps the advisory lock meanwhile. A graceful shutdown does not
 // end the wait, because the rows would be redelivered.
-func (p *BatchPublisher) AwaitSettled(abortCtx context.Context) error {
+func (p *Publisher) AwaitSettled(abortCtx context.Context) error {
 	for {
 		err := p.SettleWithin(abortCtx, time.Second)
 		if len(p.Unsettled) == 0 {
 			return err
 		}
 		if err != nil {
-			return Leaving(true, fmt.Errorf("wait for %d published rows that are locked: %w", len(p.Unsettled), err))
+			return delivery.Leaving(true, fmt.Errorf("wait for %d published rows that are locked: %w", len(p.Unsettled), err))
 		}
 
 		p.WarnLocked()
 		err = p.Conn.Ping(abortCtx)
 		if err != nil {
-			return Leaving(true, fmt.Errorf("wait for %d published rows that are locked: %w", len(p.Unsettled), err))
+			return delivery.Leaving(true, fmt.Errorf("wait for %d published rows that are locked: %w", len(p.Unsettled), err))
 		}
 	}
 }
 
 // Finish returns the result of the publisher's work, which has ended with err. During a shutdown it first waits for
 // the locked rows, which no later session would settle.
-func (p *BatchPublisher) Finish(stopCtx, abortCtx context.Context, err error) error {
-	failed := IsUnconfirmed(err) || errors.Is(err, errUnverified)
+func (p *Publisher) Finish(stopCtx, abortCtx context.Context, err error) error {
+	failed := delivery.IsUnconfirmed(err) || errors.Is(err, errUnverified)
 	if len(p.Unsettled) > 0 && stopCtx.Err() != nil && !failed {
 		p.table.Log.Info("stopping: waiting for rows that are locked", "unsettled", len(p.Unsettled))
 		p.retryAt = time.Now()
 		err = errors.Join(err, p.AwaitSettled(abortCtx))
 	}
-	return Leaving(len(p.Unsettled) > 0, err)
+	return delivery.Leaving(len(p.Unsettled) > 0, err)
 }

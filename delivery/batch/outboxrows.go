@@ -1,10 +1,11 @@
-package delivery
+package batch
 
 import (
 	"hash/maphash"
 	"slices"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 	"walrelay/outbox"
 )
 
@@ -20,16 +21,16 @@ type OutboxRows struct {
 func (o *OutboxRows) Begin(b *Batch) {
 	o.seed = maphash.MakeSeed()
 	o.keys = o.keys[:0]
-	b.Window.EnableResend(ResendOptions{
+	b.Window.EnableResend(delivery.ResendOptions{
 		CheckLease: b.reader.Conn.Table.Lease.Check,
-		Withdraw: func(_ *outbox.Event, row checkpoint.Row, token uint64, why error) Follows {
+		Withdraw: func(_ *outbox.Event, row checkpoint.Row, token uint64, why error) delivery.Follows {
 			return o.withdraw(b, row, token, why)
 		},
 	})
 }
 
 // withdraw leaves a rejected row and the later rows of its key to the next poll, which dead-letters them in order.
-func (o *OutboxRows) withdraw(b *Batch, row checkpoint.Row, token uint64, why error) Follows {
+func (o *OutboxRows) withdraw(b *Batch, row checkpoint.Row, token uint64, why error) delivery.Follows {
 	// Only Kafka's rejection is remembered, because the next poll finds any other cause itself. If a topic's pause were
 	// remembered, that poll could dead-letter the row after the topic has been resumed, and later rows would overtake it.
 	if shared := b.Window.Shared; shared.Isolation.IsRejection(why) {
@@ -90,7 +91,7 @@ func (k orderKey) same(other orderKey) bool {
 	return k.key != 0 && other.key != 0 && sameKey && (k.topic == other.topic || k.topic == 0 || other.topic == 0)
 }
 
-func (o *OutboxRows) orderKey(letters *DeadLetters, ev *outbox.Event) (k orderKey) {
+func (o *OutboxRows) orderKey(letters *delivery.DeadLetters, ev *outbox.Event) (k orderKey) {
 	if ev.KeyUnread {
 		k.key = unknownKey
 	} else if key := letters.Key(ev); key != nil {

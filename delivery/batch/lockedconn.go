@@ -1,4 +1,4 @@
-package delivery
+package batch
 
 import (
 	"context"
@@ -21,7 +21,7 @@ var errUnverified = errors.New("ping PostgreSQL")
 // LockedConn is a connection that is used under a table's advisory lock. The caller owns both.
 type LockedConn struct {
 	*pgx.Conn
-	Table      *BatchTable
+	Table      *Table
 	PID        uint32                      // of the backend; it changes behind a transaction pooler
 	VerifyLock func(context.Context) error // verifies the lock on another connection; nil if Conn holds it
 	OnPing     func(time.Time)             // receives VerifiedAt after each ping

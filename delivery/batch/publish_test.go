@@ -1,10 +1,11 @@
-package delivery
+package batch
 
 import (
 	"errors"
 	"testing"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 )
 
 type quotaError struct{ error }
@@ -12,7 +13,7 @@ type quotaError struct{ error }
 func (quotaError) OverQuota() {}
 
 // idlePublisher has answered for every record.
-type idlePublisher struct{ Publisher }
+type idlePublisher struct{ delivery.Publisher }
 
 func (idlePublisher) Waiting() map[string]int { return nil }
 func (idlePublisher) Recall() int             { return 0 }
@@ -29,9 +30,9 @@ func TestRowsAfterAQuotaFailureAreSettled(t *testing.T) {
 			w.Complete(w.Tracker.Add(checkpoint.Row{RowID: int64(i + 1)}, 1), result)
 		}
 
-		b.reader = &BatchReader{table: &BatchTable{Shared: w.Shared}}
+		b.reader = &Reader{table: &Table{Shared: w.Shared}}
 		b.reader.Conn = &LockedConn{Table: b.reader.table}
-		p := &BatchPublisher{BatchReader: b.reader, Rows: new(OutboxRows)}
+		p := &Publisher{Reader: b.reader, Rows: new(OutboxRows)}
 		if err := p.produce(t.Context(), t.Context(), b); !errors.Is(err, cause) {
 			t.Errorf("the batch ended with %v", err)
 		}

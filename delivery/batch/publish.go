@@ -1,4 +1,4 @@
-package delivery
+package batch
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/settle"
@@ -14,22 +15,24 @@ import (
 	"walrelay/postgres/table"
 )
 
-// BatchTable is what the batch readers and publishers of one outbox share. It outlives them.
-type BatchTable struct {
-	*Shared
+// Table is what the batch readers and publishers of one outbox share. It outlives them.
+type Table struct {
+	*delivery.Shared
 	Outbox   *table.Outbox
 	MaxRows  int   // per batch
 	MaxBytes int64 // per batch
+	Waiter   Waiter
+	Polled   PolledRows // nil if the relay never streams
 	OnRead   func(rows int, took time.Duration)
 
 	Locked atomic.Int64 // published rows that the last attempt could not settle
 	slowBy int64        // bytes by which a slow connection reduces MaxBytes
 }
 
-// BatchPublisher reads a batch of rows with a query, produces it, waits for Kafka and settles it. It
+// Publisher reads a batch of rows with a query, produces it, waits for Kafka and settles it. It
 // owns no connection, lock or goroutine, and has no record in flight after a successful call.
-type BatchPublisher struct {
-	*BatchReader
+type Publisher struct {
+	*Reader
 	Settler Settler
 	Rows    RowHandler
 	Check   func(context.Context, *Batch) error // optional; an error keeps the whole batch from being published
@@ -37,7 +40,7 @@ type BatchPublisher struct {
 	// OnPublished, if set, receives the acknowledged and dead-lettered rows of a batch before they are settled.
 	OnPublished func(context.Context, []checkpoint.Pending) error
 
-	Record     *BatchRecord
+	Record     *Record
 	AlsoListed []checkpoint.Pending // unsettled rows of other publishers, which Record must keep
 
 	InheritedIDs bool // Unsettled has rows of an earlier session that only a reusable id identifies
@@ -60,8 +63,8 @@ type RowHandler interface {
 	Reject(b *Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error
 }
 
-// NewBatchPublisher prepares the statements of the settler and the query.
-func NewBatchPublisher(ctx context.Context, conn *LockedConn, q Query, s Settler, rows RowHandler, record *BatchRecord) (*BatchPublisher, error) {
+// NewPublisher prepares the statements of the settler and the query.
+func NewPublisher(ctx context.Context, conn *LockedConn, q Query, s Settler, rows RowHandler, record *Record) (*Publisher, error) {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -69,14 +72,14 @@ func NewBatchPublisher(ctx context.Context, conn *LockedConn, q Query, s Settler
 		return nil, err
 	}
 
-	reader, err := NewBatchReader(ctx, conn, q)
-	return &BatchPublisher{BatchReader: reader, Settler: s, Rows: rows, Record: record, backoff: retryMin, began: time.Now()}, err
+	reader, err := NewReader(ctx, conn, q)
+	return &Publisher{Reader: reader, Settler: s, Rows: rows, Record: record, backoff: retryMin, began: time.Now()}, err
 }
 
 // Publish produces a batch that Read has returned, and settles it. Rows of unavailable topics are
 // deferred: the next Read returns them again, before any later row of their topic. If stopCtx is
 // cancelled, Publish stops between two rows. After an error, records may still be in flight.
-func (p *BatchPublisher) Publish(stopCtx, abortCtx context.Context, b *Batch) error {
+func (p *Publisher) Publish(stopCtx, abortCtx context.Context, b *Batch) error {
 	if p.Check != nil {
 		if err := p.Check(abortCtx, b); err != nil {
 			return err
@@ -92,7 +95,7 @@ func (p *BatchPublisher) Publish(stopCtx, abortCtx context.Context, b *Batch) er
 	b.record = p.Record
 	err := p.produce(stopCtx, abortCtx, b)
 	if p.Conn.IsClosed() || abortCtx.Err() != nil {
-		return Leaving(b.Window.holdsSent(), errors.Join(err, abortCtx.Err()))
+		return delivery.Leaving(b.Window.HoldsSent(), errors.Join(err, abortCtx.Err()))
 	}
 	if errors.Is(err, errUnverified) && !p.table.Guarantee.Transactional() {
 		p.awaitSent(abortCtx, b)
@@ -100,7 +103,7 @@ func (p *BatchPublisher) Publish(stopCtx, abortCtx context.Context, b *Batch) er
 
 	// Settle even after a failure, so that acknowledged rows are not redelivered.
 	err = errors.Join(err, p.settleBatch(abortCtx, b))
-	return Leaving(b.Window.holdsSent(), err)
+	return delivery.Leaving(b.Window.HoldsSent(), err)
 }
 
 // sentLimit is how long awaitSent waits for responses.
@@ -108,7 +111,7 @@ const sentLimit = time.Second
 
 // awaitSent stops sending after the lock's connection has failed, and waits for the responses to the
 // requests that were already sent. Their rows can still be settled, which avoids duplicates.
-func (p *BatchPublisher) awaitSent(abortCtx context.Context, b *Batch) {
+func (p *Publisher) awaitSent(abortCtx context.Context, b *Batch) {
 	p.table.Lease.Revoke()
 	ctx, done := context.WithTimeout(abortCtx, sentLimit)
 	defer done()
@@ -129,7 +132,7 @@ const inFlightPing = 200 * time.Millisecond
 var errDeferred = errors.New("deferred to the next poll")
 
 // produce sends a batch to Kafka and waits for the acknowledgements.
-func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) error {
+func (p *Publisher) produce(stopCtx, abortCtx context.Context, b *Batch) error {
 	w := b.Window
 	w.Wait = p.waitOrDefer(stopCtx, abortCtx, b)
 	err := p.produceRows(stopCtx, b)
@@ -143,7 +146,7 @@ func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) er
 	}
 	if w.Failed() {
 		err = w.Failure()
-		if !IsAbandoned(err) && !isOverQuota(err) {
+		if !delivery.IsAbandoned(err) && !isOverQuota(err) {
 			return err
 		}
 	}
@@ -164,7 +167,7 @@ func isOverQuota(err error) bool {
 }
 
 // waitOrDefer returns the Window.Wait of a batch.
-func (p *BatchPublisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch) func(func() bool, <-chan struct{}) error {
+func (p *Publisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch) func(func() bool, <-chan struct{}) error {
 	began := time.Now()
 	return func(cond func() bool, also <-chan struct{}) error {
 		if stopCtx.Err() != nil || b.Window.Broken() {
@@ -191,14 +194,14 @@ func (p *BatchPublisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch
 	}
 }
 
-func (p *BatchPublisher) produceRows(stopCtx context.Context, b *Batch) error {
+func (p *Publisher) produceRows(stopCtx context.Context, b *Batch) error {
 	p.Rows.Begin(b)
 	for i := 0; i < b.Len() && !b.Window.Broken() && stopCtx.Err() == nil; i++ {
 		b.waitingSince = time.Time{}
 		if err := p.produceRow(b, i); err != nil {
 			return err
 		}
-		if b.Window.resend.cut { // further rows could overtake the withdrawn ones
+		if b.Window.CutShort() { // further rows could overtake the withdrawn ones
 			break
 		}
 	}
@@ -206,7 +209,7 @@ func (p *BatchPublisher) produceRows(stopCtx context.Context, b *Batch) error {
 }
 
 // awaitResponses waits for Kafka, and meanwhile takes back the records whose topics are unavailable.
-func (p *BatchPublisher) awaitResponses(abortCtx context.Context, b *Batch) error {
+func (p *Publisher) awaitResponses(abortCtx context.Context, b *Batch) error {
 	kafka := p.table.Publisher
 	b.Window.Flush(false) // no more rows follow, so do not linger
 	b.Waiting = kafka.Waiting()
@@ -228,7 +231,7 @@ func (p *BatchPublisher) awaitResponses(abortCtx context.Context, b *Batch) erro
 }
 
 // produceRow produces, dead-letters or defers row i.
-func (p *BatchPublisher) produceRow(b *Batch, i int) error {
+func (p *Publisher) produceRow(b *Batch, i int) error {
 	if err := p.Conn.Table.Lease.Check(); err != nil {
 		return err
 	}
@@ -261,13 +264,13 @@ func (p *BatchPublisher) produceRow(b *Batch, i int) error {
 
 // waitFor returns if cond is true, Kafka responds, a channel is ready or a ping was due. Callers
 // recheck their condition, and must stop producing after an error.
-func (p *BatchPublisher) waitFor(abortCtx context.Context, b *Batch, cond func() bool, stop, also <-chan struct{}) error {
+func (p *Publisher) waitFor(abortCtx context.Context, b *Batch, cond func() bool, stop, also <-chan struct{}) error {
 	b.waiter.Arm()
 	if cond() {
 		return nil
 	}
 
-	verify, err := p.table.Host.Await(abortCtx, Awaited{Acked: b.waiter.C, Stop: stop, Also: also,
+	verify, err := p.table.Waiter.Await(abortCtx, Awaited{Acked: b.waiter.C, Stop: stop, Also: also,
 		VerifyIn: inFlightPing - min(inFlightPing/2, time.Since(p.Conn.VerifiedAt)), Bytes: b.footprint()})
 	switch {
 	case err != nil:

@@ -1,10 +1,11 @@
-package delivery
+package batch
 
 import (
 	"errors"
 	"testing"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 	"walrelay/postgres/settle"
 )
 
@@ -13,9 +14,9 @@ var errInvalidRecord = errors.New("invalid record")
 func openResendingBatch(t *testing.T, rows int) *Batch {
 	t.Helper()
 	b := &Batch{rows: make([]row, rows)}
-	err := b.open(&Shared{
-		DeadLetters: &DeadLetters{Buffer: settle.NewDeadLetterBuffer(true)},
-		Isolation:   &Isolation{IsRejection: func(err error) bool { return errors.Is(err, errInvalidRecord) }},
+	err := b.open(&delivery.Shared{
+		DeadLetters: &delivery.DeadLetters{Buffer: settle.NewDeadLetterBuffer(true)},
+		Isolation:   &delivery.Isolation{IsRejection: func(err error) bool { return errors.Is(err, errInvalidRecord) }},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +26,7 @@ func openResendingBatch(t *testing.T, rows int) *Batch {
 
 // A row that still counted as paused after the resume would be overtaken by later ones of its key.
 func TestWithdrawnRowRemembersOnlyARejection(t *testing.T) {
-	for why, remembered := range map[error]bool{errInvalidRecord: true, &PausedError{Topic: "orders"}: false} {
+	for why, remembered := range map[error]bool{errInvalidRecord: true, &delivery.PausedError{Topic: "orders"}: false} {
 		b := openResendingBatch(t, 1)
 		handler := OutboxRows{keys: []orderKey{{7, 1}}}
 		withdrawn := checkpoint.Row{RowID: 1}

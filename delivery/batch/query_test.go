@@ -1,4 +1,4 @@
-package delivery
+package batch
 
 import (
 	"testing"
@@ -8,7 +8,7 @@ import (
 // Polls shrink on a slow connection, so that the lock can be verified between them, and grow back
 // to the configured size on a fast one.
 func TestBatchSizeAdaptsToBandwidth(t *testing.T) {
-	s := &BatchTable{MaxBytes: 8 << 20}
+	s := &Table{MaxBytes: 8 << 20}
 	s.adaptByteLimit(8<<20, 4*PingInterval)
 	if want := int64(1 << 20); s.byteLimit() != want {
 		t.Errorf("after 8 MiB in %v: limit = %d bytes, want %d (transferred in half of %v)", 4*PingInterval, s.byteLimit(), want, PingInterval)

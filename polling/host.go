@@ -1,4 +1,4 @@
-package delivery
+package polling
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"walrelay/delivery/batch"
 	"walrelay/postgres"
 	"walrelay/postgres/leader"
 )
@@ -21,13 +22,7 @@ type Host interface {
 	// Acquire waits for the advisory lock, and calls onStandby once if another relay holds it.
 	Acquire(ctx context.Context, lock *leader.Lock, onStandby func()) error
 
-	// Wait waits for up to d while no record is in flight. Other tables may use the connection
-	// meanwhile. If ctx ends it returns ctx.Err(). After any other error the session must end.
-	Wait(ctx context.Context, d time.Duration) error
-
-	// Await waits while records are in flight, until one of the events. Other tables may use the
-	// connection meanwhile. It reports whether the caller must verify the advisory lock.
-	Await(abortCtx context.Context, events Awaited) (verify bool, err error)
+	batch.Waiter
 
 	// Drain waits for the outcome of the records that a session of either source has left in flight.
 	// It abandons them if another relay may have become the leader, or if term has ended.
@@ -35,14 +30,6 @@ type Host interface {
 
 	// Close releases the connection and the advisory lock, if the table has them.
 	Close()
-}
-
-// Awaited lists what ends Host.Await. A channel may be nil.
-type Awaited struct {
-	Acked, Stop, Also <-chan struct{}
-
-	VerifyIn time.Duration // when the lock must be verified, unless the host does that itself
-	Bytes    int64         // the memory that the batch holds meanwhile
 }
 
 // HostedSession is what a Host needs to know about a session.

@@ -1,4 +1,4 @@
-package delivery
+package batch
 
 import (
 	"bytes"
@@ -13,6 +13,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/settle"
@@ -65,13 +66,13 @@ func PendingRows(o *table.Outbox, info table.Info) (Query, *OutboxRows) {
 	return q, rows
 }
 
-// BatchReader runs a Query.
-type BatchReader struct {
+// Reader runs a Query.
+type Reader struct {
 	Conn      *LockedConn
 	Unsettled []checkpoint.Pending // published rows that are locked, which the query excludes
 	Took      time.Duration        // duration of the last query
 
-	table     *BatchTable
+	table     *Table
 	query     Query
 	statement statement.Prepared
 	narrowed  *statement.Prepared // with Query.Narrowing; nil until it is needed
@@ -79,8 +80,8 @@ type BatchReader struct {
 	buffer    valueBuffer // reused between batches
 }
 
-// NewBatchReader prepares a query and its decoder.
-func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReader, error) {
+// NewReader prepares a query and its decoder.
+func NewReader(ctx context.Context, conn *LockedConn, q Query) (*Reader, error) {
 	t := conn.Table
 	rows, err := decoder.NewRows(q.Table, t.Outbox.Columns, q.Columns, q.DecoderOptions)
 	if err != nil {
@@ -104,7 +105,7 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 	}
 
 	conn.VerifiedAt = time.Now()
-	return &BatchReader{Conn: conn, table: t, query: q, statement: prepared, decoder: rows}, nil
+	return &Reader{Conn: conn, table: t, query: q, statement: prepared, decoder: rows}, nil
 }
 
 // forFilter returns the query that Read runs for a filter.
@@ -116,7 +117,7 @@ func (q Query) forFilter(filter []byte) Query {
 }
 
 // statementFor returns the statement of forFilter, which it prepares if necessary.
-func (r *BatchReader) statementFor(ctx context.Context, filter []byte) (*statement.Prepared, error) {
+func (r *Reader) statementFor(ctx context.Context, filter []byte) (*statement.Prepared, error) {
 	if filter == nil || r.query.Narrowing == "" {
 		return &r.statement, nil
 	}
@@ -170,7 +171,7 @@ func querySQL(from Query) string {
 
 // Read returns the next batch, or nil if no row matches. It invalidates the previous batch. filter
 // is the array $5, or nil if the query has none.
-func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err error) {
+func (r *Reader) Read(ctx context.Context, filter []byte) (b *Batch, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -256,7 +257,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 
 // readUnsendable returns a batch with only the next row, which PostgreSQL failed to send with err.
 // It omits payload and headers. If another column cannot be sent, its non-ASCII bytes are escaped.
-func (r *BatchReader) readUnsendable(ctx context.Context, filter []byte, err error) (*Batch, error) {
+func (r *Reader) readUnsendable(ctx context.Context, filter []byte, err error) (*Batch, error) {
 	small := r.query.Projection.Small
 	list := make([]string, len(small))
 	for i, value := range small {
@@ -287,12 +288,12 @@ func (r *BatchReader) readUnsendable(ctx context.Context, filter []byte, err err
 
 	b := newBatch(len(list), r.buffer)
 	b.add(values, true)
-	b.rows[0].fault = &UnsendableError{Err: err}
+	b.rows[0].fault = &delivery.UnsendableError{Err: err}
 	return b, nil
 }
 
 // readNext returns the listed expressions for the row that the next poll would read first, or nil.
-func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string) ([][]byte, error) {
+func (r *Reader) readNext(ctx context.Context, filter []byte, list []string) ([][]byte, error) {
 	from := r.query.forFilter(filter)
 	ids, secondaries := settle.KeyStrings(r.Unsettled)
 	args := [][]byte{ArrayLiteral(ids), ArrayLiteral(secondaries)}
@@ -316,7 +317,7 @@ func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string
 
 // limits returns the size of the next batch. The tables of a shared connection also share the memory
 // for records in flight, and a table that waits for Kafka keeps its part.
-func (r *BatchReader) limits() (rows int, bytes int64) {
+func (r *Reader) limits() (rows int, bytes int64) {
 	rows = r.table.MaxRows
 	bytes = r.table.byteLimit()
 	if statement.IsShared(r.Conn.Conn) {
@@ -336,11 +337,11 @@ func shareOf(free int64, rows int, bytes int64) (int, int64) {
 	return min(rows, max(minSharedRows, int(free/2/rowOverhead))), min(bytes, max(minSharedBytes, free/2))
 }
 
-func (t *BatchTable) byteLimit() int64 { return t.MaxBytes - t.slowBy }
+func (t *Table) byteLimit() int64 { return t.MaxBytes - t.slowBy }
 
 // adaptByteLimit sizes the next poll by the transfer time of the last one. The advisory lock
 // cannot be verified during a transfer, and a long transfer hits the statement timeout.
-func (t *BatchTable) adaptByteLimit(bytes int, took time.Duration) {
+func (t *Table) adaptByteLimit(bytes int, took time.Duration) {
 	limit := 2 * t.byteLimit()
 	if took > PingInterval {
 		limit = int64(float64(bytes) * float64(PingInterval/2) / float64(took))
@@ -350,12 +351,12 @@ func (t *BatchTable) adaptByteLimit(bytes int, took time.Duration) {
 
 // checkIdentity verifies that the query ran on the session's backend and that the table definition
 // is unchanged.
-func (r *BatchReader) checkIdentity(pid, mark []byte) error {
+func (r *Reader) checkIdentity(pid, mark []byte) error {
 	if string(pid) != strconv.Itoa(int(r.Conn.PID)) {
 		return postgres.PoolerError(&r.table.Outbox.Database.Config)
 	}
 	if string(mark) != r.query.Fingerprint {
-		return errTableChanged
+		return delivery.ErrTableChanged
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package delivery
+package batch
 
 import (
 	"testing"
