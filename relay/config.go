@@ -8,6 +8,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/size"
 	"walrelay/postgres/shard"
+	"walrelay/relay/admission"
 	"walrelay/router"
 )
 
@@ -60,7 +61,7 @@ type Config struct {
 	PoisonScope     PoisonScope             `env:"RELAY_POISON_SCOPE" case:"lower" envDefault:"key" doc:"What a dead letter blocks: key (later rows with its key and topic, which keeps their order) or row (nothing else)."`
 	DeadLetterTopic string                  `env:"RELAY_DEAD_LETTER_TOPIC" doc:"Optional topic that receives a copy of each dead letter, with the reason in its headers. The dead-letter table stores the row either way."`
 	Retention       time.Duration           `env:"OUTBOX_RETENTION" envDefault:"0s" examples:"12h or 7d" doc:"How long published rows are kept with RELAY_AFTER_PUBLISH=mark, at least 1h; 0s keeps them forever. Requires DELETE and, for daily partitions, membership in the table owner's role."`
-	ExistingRows    ExistingRows            `env:"RELAY_EXISTING_ROWS" case:"lower" envDefault:"auto" doc:"What happens to rows that are pending at the first start: auto (publish up to 10000, refuse to start with more), publish, or skip (mark them as published). With RELAY_AFTER_PUBLISH=keep, they are published only with publish, and only if the slot does not exist yet."`
+	ExistingRows    admission.ExistingRows  `env:"RELAY_EXISTING_ROWS" case:"lower" envDefault:"auto" doc:"What happens to rows that are pending at the first start: auto (publish up to 10000, refuse to start with more), publish, or skip (mark them as published). With RELAY_AFTER_PUBLISH=keep, they are published only with publish, and only if the slot does not exist yet."`
 	Shards          int                     `env:"RELAY_SHARDS" envDefault:"1" doc:"Number of shards into which the table is split by a hash of the record key, 1 to 64. Each is published independently. After the first start, change it with walrelay reshard."`
 	SweepInterval   time.Duration           `env:"RELAY_SWEEP_INTERVAL" envDefault:"1m" doc:"Interval of the reconciliation scan, which publishes pending rows that the stream did not deliver, 1s to 1h; 0s disables it."`
 	MemoryLimit     size.Bytes              `env:"RELAY_MEMORY_LIMIT" envDefault:"64MiB" doc:"Soft memory limit of the process, at least 32MiB. Each additional pipeline or shard adds 16MiB to the default and 8MiB to the minimum. Many Kafka topics and partitions also raise the default, and very many dead letters can exceed any value. Up to 1/8 tracks acknowledged rows that are not yet marked or deleted (about 95,000 at 64MiB)."`
@@ -106,7 +107,7 @@ func (c Config) Validate() []error {
 	}
 
 	switch c.ExistingRows {
-	case AutoRows, PublishRows, SkipRows:
+	case admission.AutoRows, admission.PublishRows, admission.SkipRows:
 	default:
 		errs = append(errs, fmt.Errorf("RELAY_EXISTING_ROWS: %q is unknown: use auto, publish or skip", c.ExistingRows))
 	}
@@ -155,3 +156,12 @@ func (c Config) CheckMessages(prefix string) (errs []error) {
 	require(c.Shards <= 1, "RELAY_SHARDS=1", "every shard would publish every message")
 	return errs
 }
+
+// ExistingRows selects what happens to rows that are pending at the first start.
+type ExistingRows = admission.ExistingRows
+
+const (
+	AutoRows    = admission.AutoRows
+	PublishRows = admission.PublishRows
+	SkipRows    = admission.SkipRows
+)

@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/relay/admission"
 )
 
 func TestValidateReportsEveryProblem(t *testing.T) {
 	good := Config{Mode: Auto, Delivery: AtLeastOnce, AfterPublish: "mark", OnPoison: SetAside, PoisonScope: KeyScope,
-		ExistingRows: AutoRows, SweepInterval: time.Minute, MemoryLimit: 64 << 20, ShutdownTimeout: time.Second}
+		ExistingRows: admission.AutoRows, SweepInterval: time.Minute, MemoryLimit: 64 << 20, ShutdownTimeout: time.Second}
 	if errs := good.Validate(); len(errs) > 0 {
 		t.Errorf("valid configuration: %v", errs)
 	}
@@ -26,7 +27,7 @@ func TestValidateReportsEveryProblem(t *testing.T) {
 func TestPollingCannotKeep(t *testing.T) {
 	for _, mode := range []Mode{Polling, Auto} {
 		c := Config{Mode: mode, Delivery: ExactlyOnce, AfterPublish: "keep", OnPoison: SetAside, PoisonScope: KeyScope,
-			ExistingRows: AutoRows, MemoryLimit: 64 << 20}
+			ExistingRows: admission.AutoRows, MemoryLimit: 64 << 20}
 		if errs := c.Validate(); len(errs) != 1 || !strings.Contains(errs[0].Error(), "RELAY_AFTER_PUBLISH=keep") {
 			t.Errorf("%s, keep: %v", mode, errs)
 		}
@@ -43,7 +44,7 @@ func TestRetentionRequiresMark(t *testing.T) {
 		{"mark", time.Minute, "at least 1h"}, {"delete", time.Hour, "requires RELAY_AFTER_PUBLISH=mark"}, {"keep", time.Hour, "requires RELAY_AFTER_PUBLISH=mark"},
 	} {
 		errs := Config{Mode: WAL, Delivery: AtLeastOnce, AfterPublish: c.after, OnPoison: SetAside, PoisonScope: KeyScope,
-			ExistingRows: AutoRows, Retention: c.keep, MemoryLimit: 64 << 20}.Validate()
+			ExistingRows: admission.AutoRows, Retention: c.keep, MemoryLimit: 64 << 20}.Validate()
 		if got := errors.Join(errs...); (got == nil) != (c.want == "") || got != nil && !strings.Contains(got.Error(), c.want) {
 			t.Errorf("%s, %v: %v", c.after, c.keep, got)
 		}
@@ -62,7 +63,7 @@ func TestDeadLetterTopicRequiresDeadLettering(t *testing.T) {
 		{"shop.dead", Halt, "mark", "RELAY_ON_POISON=halt"}, {"shop.dead", SetAside, "keep", "RELAY_AFTER_PUBLISH=keep"},
 	} {
 		errs := Config{Mode: WAL, Delivery: AtLeastOnce, AfterPublish: c.after, OnPoison: c.on, PoisonScope: KeyScope,
-			DeadLetterTopic: c.topic, ExistingRows: AutoRows, MemoryLimit: 64 << 20}.Validate()
+			DeadLetterTopic: c.topic, ExistingRows: admission.AutoRows, MemoryLimit: 64 << 20}.Validate()
 		if got := errors.Join(errs...); (got == nil) != (c.want == "") || got != nil && !strings.Contains(got.Error(), c.want) {
 			t.Errorf("%q, %s, %s: %v", c.topic, c.on, c.after, got)
 		}

@@ -19,6 +19,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/relay/admission"
 	"walrelay/relay/maintenance"
 	"walrelay/relay/monitor"
 	"walrelay/replication"
@@ -171,8 +172,10 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 		src.fitness.problem.Store(nil)
 	}
 
-	src.gate = &shardGate{sources: src}
-	src.tables = newOwnTables(src, o.Registry)
+	src.tables = admission.NewTables(admission.Options{
+		Outbox: &src.outbox, Slots: src.slots, DeadLetters: src.deadLetters, Existing: src.existing, Relay: src, Log: o.Log,
+		Streams: src.mode != Polling, ExactlyOnce: src.guarantee.Transactional(), Discovered: o.Member.TableRemoved != nil,
+	}, o.Registry)
 	var tables delivery.Tables = src.tables
 	if o.Fleeting {
 		tables = delivery.NoTables{}
@@ -200,7 +203,7 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 // enableStreaming creates the keeper of the slot and the source that streams from it.
 func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) (err error) {
 	s.keeper = slotlifecycle.New(slotlifecycle.Options{
-		Shared: s.shared, Names: s.slots.Names, ExistingRows: s, TableRemoved: o.Member.TableRemoved, Registry: o.Registry,
+		Shared: s.shared, Names: s.slots.Names, ExistingRows: s.tables, TableRemoved: o.Member.TableRemoved, Registry: o.Registry,
 		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: s.mode == Auto,
 	})
 	s.pub.ReportPolledTo(s.keeper.Polled())
@@ -220,7 +223,7 @@ func (o Options) setup() (setup.Settings, error) {
 		Slot: o.Replication.Slot, Publication: o.Replication.Publication, MessagePrefix: o.Replication.MessagePrefix,
 		Shard: id, OID: o.Member.TableOID, Program: table.Program(o.Member.Program), Dial: o.Dial, KeepDeadLetters: o.Relay.KeepDeadLetters,
 		RowLimit: o.Kafka.RowLimit(), Encoded: o.Kafka.Schemas.URL != "", Partitioner: string(o.Kafka.Partitioner),
-		PublishExisting: o.Relay.ExistingRows == PublishRows,
+		PublishExisting: o.Relay.ExistingRows == admission.PublishRows,
 	}, err
 }
 

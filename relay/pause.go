@@ -2,7 +2,6 @@ package relay
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -11,6 +10,7 @@ import (
 
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/relay/admission"
 )
 
 const (
@@ -43,8 +43,7 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 
 		if p.Since.IsZero() {
 			if !loggedAt.IsZero() { // the pause is gone: check that walrelay_state was not dropped
-				if err := s.tables.Check(ctx, conn); err != nil {
-					s.tables.paused = errors.Is(err, errTableDropped)
+				if err := s.tables.CheckWhilePaused(ctx, conn); err != nil {
 					return err
 				}
 			}
@@ -66,7 +65,7 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 		if err := s.host.Wait(ctx, s.host.interval(pauseCheckInterval, true)); err != nil {
 			return err
 		}
-		if _, err := s.gate.check(ctx, conn, info); err != nil {
+		if _, err := s.tables.Gate.Check(ctx, conn, info); err != nil {
 			return err
 		}
 
@@ -80,7 +79,7 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 
 // recheckAfterPause repeats the checks of the session's start whose results can change during a pause.
 func (s *sources) recheckAfterPause(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	if err := checkColumns(info.HasSameColumns(ctx, conn)); err != nil {
+	if err := admission.CheckColumns(info.HasSameColumns(ctx, conn)); err != nil {
 		return err
 	}
 	_, _, err := state.For(&s.outbox).CheckSettings(ctx, conn, info, s.wal != nil)

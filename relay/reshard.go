@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/delivery"
+	"walrelay/relay/admission"
 	"walrelay/relay/reshard"
 	"walrelay/sink"
 )
@@ -45,7 +46,7 @@ func Reshard(ctx context.Context, o Options, to ReshardOptions) (previous int, e
 	slots.Failover = o.Replication.Failover
 
 	change := reshard.Options{Table: slots, Count: max(1, to.Count), FromTable: to.FromTable,
-		Settings:  storedSettings(o.Relay.Delivery == ExactlyOnce, slots.Outbox),
+		Settings:  admission.StoredSettings(o.Relay.Delivery == ExactlyOnce, slots.Outbox),
 		Guarantee: delivery.AtLeastOnce{}, Streams: o.Relay.Mode != Polling, Log: o.Log}
 	if o.Relay.Delivery != ExactlyOnce {
 		return reshard.Run(ctx, change)

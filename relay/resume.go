@@ -9,11 +9,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/shard"
-	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/relay/admission"
+	"walrelay/relay/monitor"
 )
 
 // resumeCheckInterval applies while the result depends on the backlog, or is a refusal.
@@ -59,7 +59,7 @@ func (s *sources) updateResume(ctx context.Context) (passed bool) {
 			return err
 		}
 		if s.current().mode == Polling { // a streaming session applies RELAY_EXISTING_ROWS before it pauses
-			firstStart, err = checkFirstStart(ctx, conn, &s.outbox, info, s.existing)
+			firstStart, err = admission.CheckFirstStart(ctx, conn, &s.outbox, info, s.existing)
 		}
 		return err
 	})
@@ -81,32 +81,12 @@ func (s *sources) updateResume(ctx context.Context) (passed bool) {
 }
 
 // resumeToDo returns the refusal that awaits a paused relay, if any.
-func (s *sources) resumeToDo() []ToDo {
+func (s *sources) resumeToDo() []monitor.ToDo {
 	refusal := s.resume.refusal.Load()
 	if refusal == nil || s.paused.Load() == nil {
 		return nil
 	}
-	return []ToDo{{Text: "The relay would exit after resume: " + refusal.Reason, Command: cmp.Or(refusal.Remedy, s.outbox.Command("doctor"))}}
-}
-
-// checkFirstStart reports whether RELAY_EXISTING_ROWS has yet to be applied, and returns the error with
-// which that would fail now. It changes no row of the outbox.
-func checkFirstStart(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, existing ExistingRows) (firstStart bool, err error) {
-	stored, why, err := state.For(o).ReadState(ctx, conn, info)
-	if err != nil {
-		return false, err
-	}
-	if why != "" || stored.Phase != state.Unknown || o.AfterPublish == checkpoint.Keep {
-		return false, nil
-	}
-
-	switch existing {
-	case AutoRows:
-		err = CheckExisting(ctx, conn, *o, info)
-	case SkipRows:
-		err = o.CheckSkippable(info)
-	}
-	return true, err
+	return []monitor.ToDo{{Text: "The relay would exit after resume: " + refusal.Reason, Command: cmp.Or(refusal.Remedy, s.outbox.Command("doctor"))}}
 }
 
 // CheckResume returns the *FatalError with which a relay with these options would refuse the rows that are
@@ -129,7 +109,7 @@ func CheckResume(ctx context.Context, o Options) error {
 					return nil
 				}
 			}
-			_, err := checkFirstStart(ctx, conn, outbox, info, o.Relay.ExistingRows)
+			_, err := admission.CheckFirstStart(ctx, conn, outbox, info, o.Relay.ExistingRows)
 			return err
 		})
 		if err != nil {

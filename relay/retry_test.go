@@ -15,6 +15,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/delivery"
 	"walrelay/postgres"
+	"walrelay/relay/admission"
 )
 
 // A persistent decoding error must be distinguished from a server restart.
@@ -117,7 +118,7 @@ func TestReasonsAreLabels(t *testing.T) {
 		"postgres_57P01":      fmt.Errorf("watch: %w", &pgconn.PgError{Code: "57P01"}),
 		"postgres_connection": io.ErrUnexpectedEOF,
 		"malformed_stream":    fmt.Errorf("stream: %w", &decoder.MalformedError{Kind: 'b'}),
-		"schema_changed":      fmt.Errorf("check: %w", errTableDropped),
+		"schema_changed":      fmt.Errorf("check: %w", admission.ErrTableDropped),
 		"wal_gap":             &delivery.RestartError{Reason: delivery.ReasonGap},
 		"asked":               errors.Join(delivery.ErrOperatorRequest, nil),
 		"reshard":             delivery.ErrCutover,

@@ -13,6 +13,7 @@ import (
 	"walrelay/postgres/leader"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/relay/monitor"
 	"walrelay/sink/clusterid"
 )
 
@@ -27,15 +28,15 @@ type leaderRouting struct {
 	retryAt time.Time // of a write that has failed
 }
 
-// routing returns the Routing that this relay stores as the leader.
-func (s *sources) routing() table.Routing {
+// Routing returns the Routing that this relay stores as the leader.
+func (s *sources) Routing() table.Routing {
 	r := s.outbox.Routing
 	r.Cluster = s.host.cluster.ID()
 	return r
 }
 
-// succeed warns if a new leader differs from the last one. stored is the Routing that walrelay_state has now.
-func (s *sources) succeed(last state.Settings, info table.Info, stored table.Routing) {
+// Succeed warns if a new leader differs from the last one. stored is the Routing that walrelay_state has now.
+func (s *sources) Succeed(last state.Settings, info table.Info, stored table.Routing) {
 	if d := state.For(&s.outbox).Compare(last, info, ""); len(d) > 0 { // noteRouting compares the cluster, which may become known later
 		logonce.Warn(s.log, "succeeds "+d.String(), "this relay has other settings than the last leader", "differences", d.String(),
 			"remedy", "if that is unintended, restore the previous values, and then run "+s.outbox.Command("audit"))
@@ -51,7 +52,7 @@ func (s *sources) succeed(last state.Settings, info table.Info, stored table.Rou
 
 // noteRouting warns if the leader's cluster is not the last known one. It returns the Routing, and whether to store it now.
 func (s *sources) noteRouting() (own table.Routing, due bool) {
-	own = s.routing()
+	own = s.Routing()
 	l := &s.leading
 	l.Lock()
 	defer l.Unlock()
@@ -154,12 +155,12 @@ func (s *sources) leaderDifferences() state.Differences {
 }
 
 // differencesToDo returns the action for leaderDifferences, if there are any.
-func (s *sources) differencesToDo() []ToDo {
+func (s *sources) differencesToDo() []monitor.ToDo {
 	d := s.leaderDifferences()
 	if len(d) == 0 {
 		return nil
 	}
 
 	_, remedy := state.For(&s.outbox).AdviseStandby(d)
-	return []ToDo{{Text: "This standby has other settings than the leader: " + d.String(), Command: remedy}}
+	return []monitor.ToDo{{Text: "This standby has other settings than the leader: " + d.String(), Command: remedy}}
 }

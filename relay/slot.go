@@ -13,7 +13,7 @@ import (
 
 // warnOfSlot logs once that the slot of this outbox retains WAL which the relay will not read.
 func (s *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
-	if s.warnedSlot || !s.tables.known.Slot {
+	if s.warnedSlot || !s.tables.HasSlot() {
 		return nil
 	}
 

@@ -15,6 +15,7 @@ import (
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/relay/admission"
 )
 
 const (
@@ -131,7 +132,7 @@ func (s *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (
 		return info, err
 	}
 
-	s.warnOfUnknownColumns(info)
+	admission.WarnOfUnknownColumns(&s.outbox, info, s.log)
 	if err := s.verifyState(ctx, conn); err != nil {
 		return info, err
 	}
@@ -151,7 +152,7 @@ func (s *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (
 // verifyState checks the privileges on walrelay_state, if the settings cannot do without it. A
 // missing table is left to the leader, which creates it.
 func (s *sources) verifyState(ctx context.Context, conn *pgx.Conn) error {
-	required := !s.outbox.Shard.Whole() || s.mode == Polling && (s.existing == SkipRows || s.guarantee.Transactional())
+	required := !s.outbox.Shard.Whole() || s.mode == Polling && (s.existing == admission.SkipRows || s.guarantee.Transactional())
 	if !required {
 		return nil
 	}
@@ -172,7 +173,7 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 		return nil
 	}
 
-	if err := CheckPrefix(ctx, conn, &s.outbox, info); err != nil {
+	if err := admission.CheckPrefix(ctx, conn, &s.outbox, info); err != nil {
 		return err
 	}
 

@@ -162,7 +162,7 @@ func (s *sources) isOffered(ctx context.Context, request *postgres.Pool) (offere
 		if err != nil {
 			return err
 		}
-		if s.gate.closed.Load() != nil {
+		if closed, _ := s.tables.Gate.Closed(); closed {
 			return nil
 		}
 		offered, err = leader.New(conn.PgConn(), info.TableOID, s.outbox.Shard).RequestTakeover(ctx)

@@ -11,6 +11,8 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
+var errTooLarge = errors.New("too large")
+
 func routeLimited(t *testing.T, cfg Config, limit int, payload string) (rec Record, err error) {
 	t.Helper()
 	cfg.Format = formatDebezium
@@ -21,7 +23,11 @@ func routeLimited(t *testing.T, cfg Config, limit int, payload string) (rec Reco
 	ev := event()
 	ev.Payload = []byte(payload)
 	ev.PayloadType = pgtype.JSONOID
-	return rec, r.Route(&ev, &rec)
+	err = r.Route(&ev, &rec)
+	if e, ok := errors.AsType[*ExpansionError](err); ok {
+		err = fmt.Errorf("%s: %w", e.Topic, errTooLarge)
+	}
+	return rec, err
 }
 
 // Without a limit, each of these payloads of at most 60 kB takes more than 80 MB.

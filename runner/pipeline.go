@@ -44,7 +44,7 @@ type Pipeline struct {
 	claimed    atomic.Bool
 	placed     atomic.Bool // it has been assigned to some replica
 	current    atomic.Pointer[instance]
-	failure    atomic.Pointer[relay.Failure] // nil unless the pipeline is failed
+	failure    atomic.Pointer[monitor.Failure] // nil unless the pipeline is failed
 }
 
 func (g *Group) newPipeline(settings config.Pipeline, db *database, log *slog.Logger) *Pipeline {
@@ -150,7 +150,7 @@ func (p *Pipeline) run(ctx context.Context, in *instance) error {
 
 // fail records err, logs it unless it is a repetition, and reports whether the pipeline was healthy.
 func (p *Pipeline) fail(err error) (first bool) {
-	f := &relay.Failure{Reason: "pipeline_failed", Text: Hints(p.Settings.Name, err.Error()), At: time.Now()}
+	f := &monitor.Failure{Reason: "pipeline_failed", Text: Hints(p.Settings.Name, err.Error()), At: time.Now()}
 	previous := p.failure.Load()
 	if previous != nil && previous.Text == f.Text {
 		f.At = previous.At
@@ -196,7 +196,7 @@ func (p *Pipeline) Status() (s relay.Status) {
 		s.Phase = "failed"
 		s.Since = f.At
 		s.Last = f
-		s.ToDo = slices.DeleteFunc(s.ToDo, func(t relay.ToDo) bool { return strings.HasPrefix(t.Text, monitor.NoLeader) })
+		s.ToDo = slices.DeleteFunc(s.ToDo, func(t monitor.ToDo) bool { return strings.HasPrefix(t.Text, monitor.NoLeader) })
 	}
 
 	return Annotate(p.Settings, s)
@@ -208,7 +208,7 @@ func Annotate(p config.Pipeline, s relay.Status) relay.Status {
 		s.Mode = string(relay.Polling)
 		s.Why = p.PollingReason
 		if s.Poll == nil {
-			s.Poll = &relay.Poll{Interval: p.Config.Polling.Interval.String()}
+			s.Poll = &monitor.Poll{Interval: p.Config.Polling.Interval.String()}
 		}
 		s.Poll.Because = p.PollingReason
 	}

@@ -22,6 +22,7 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/relay"
+	"walrelay/relay/monitor"
 	"walrelay/runner"
 )
 
@@ -151,7 +152,7 @@ func loadStatus(ctx context.Context, view printer.View) (s printer.StatusReport,
 
 	s, err = fetchView(ctx, cfg.HTTP, view)
 	if servers := targetFromEnv().servers; err == nil && !isTable(s.Pipeline) && disjoint(servers, s.Servers) {
-		s.ToDo = append(s.ToDo, relay.ToDo{
+		s.ToDo = append(s.ToDo, monitor.ToDo{
 			Text:    fmt.Sprintf("This relay connects to %s, but your environment specifies %s", strings.Join(s.Servers, ", "), strings.Join(servers, ", ")),
 			Command: "if these are different servers, set HTTP_ADDR to the other relay's address",
 		})

@@ -11,6 +11,7 @@ import (
 
 	"walrelay/config"
 	"walrelay/relay"
+	"walrelay/relay/monitor"
 )
 
 func TestStepLevel(t *testing.T) {
@@ -68,8 +69,8 @@ func TestStatusOfAnEmbeddedRelay(t *testing.T) {
 		ready       bool
 		text, state string
 	}{{true, "ready, but LAGGING", `"state": "lagging"`}, {false, "NOT READY: kafka unreachable", `"state": "not ready"`}} {
-		status := relay.Status{Mode: "wal", Phase: "streaming", Ready: c.ready, Reason: "kafka unreachable", Flow: relay.Flow{Table: "public.outbox"},
-			Waits: relay.Waits{Counted: &now, Pending: &pending, Oldest: &oldest}}
+		status := relay.Status{Mode: "wal", Phase: "streaming", Ready: c.ready, Reason: "kafka unreachable", Flow: monitor.Flow{Table: "public.outbox"},
+			Waits: monitor.Waits{Counted: &now, Pending: &pending, Oldest: &oldest}}
 		server := httptest.NewServer(nethttp.HandlerFunc(func(w nethttp.ResponseWriter, _ *nethttp.Request) { _ = json.NewEncoder(w).Encode(status) }))
 		env := map[string]string{"HTTP_ADDR": server.Listener.Addr().String()}
 		_, text, _ := call(t, env, "status")

@@ -36,8 +36,8 @@ type Options struct {
 
 // ExistingRows is the policy for rows that the slot lacks. It is called under the advisory lock.
 type ExistingRows interface {
-	// Existing applies RELAY_EXISTING_ROWS at the first start.
-	Existing(context.Context, *pgx.Conn, table.Info) error
+	// ApplyExisting applies RELAY_EXISTING_ROWS at the first start.
+	ApplyExisting(context.Context, *pgx.Conn, table.Info) error
 	// Unknown decides whether to publish or skip existing rows with RELAY_AFTER_PUBLISH=keep, which
 	// does not record whether they are published. hadLeader is false at the first start.
 	Unknown(ctx context.Context, conn *pgx.Conn, info table.Info, hadLeader bool) (publish, skip bool, err error)

@@ -38,7 +38,7 @@ type rig struct {
 // noRows is the policy for an empty table.
 type noRows struct{}
 
-func (noRows) Existing(context.Context, *pgx.Conn, table.Info) error { return nil }
+func (noRows) ApplyExisting(context.Context, *pgx.Conn, table.Info) error { return nil }
 
 func (noRows) Unknown(context.Context, *pgx.Conn, table.Info, bool) (publish, skip bool, err error) {
 	return false, false, nil

@@ -173,7 +173,7 @@ func (s *Start) ask(ctx context.Context, q Question, status slot.Status) (yes bo
 		if err := postgres.Ping(ctx, s.repl); err != nil { // a former leader must not skip its successor's rows
 			return false, fmt.Errorf("verify the advisory lock: %w", err)
 		}
-		return false, k.existingRows.Existing(ctx, s.sql, s.info)
+		return false, k.existingRows.ApplyExisting(ctx, s.sql, s.info)
 	case AnyPending:
 		rows, err := s.countPending(ctx, s.sql.PgConn())
 		if rows > 0 {

@@ -15,6 +15,7 @@ import (
 
 	"walrelay/internal/localdev"
 	"walrelay/relay"
+	"walrelay/relay/monitor"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -251,7 +252,7 @@ func (in *incident) reports(want func(relay.Status) bool) {
 				s = pipeline
 			}
 		}
-		s.History = relay.History{}
+		s.History = monitor.History{}
 		text, _ := json.Marshal(s)
 		return want(s), "the status is " + string(text)
 	})

@@ -13,7 +13,7 @@ import (
 func TestFailingRetentionOfARunningRelayIsNamed(t *testing.T) {
 	var found []Finding
 	c := &checker{found: func(f Finding) { found = append(found, f) }}
-	c.checkRunningRetention(Running{Status: relay.Status{ToDo: []relay.ToDo{
+	c.checkRunningRetention(Running{Status: relay.Status{ToDo: []monitor.ToDo{
 		{Text: "Kafka is unreachable", Command: "walrelay doctor"},
 		{Text: monitor.RetentionFails + "cannot drop partition p", Command: "run:" + postgres.ShowSQL("VACUUM p")},
 	}}}, "")

@@ -10,7 +10,7 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
-	"walrelay/relay"
+	"walrelay/relay/admission"
 )
 
 // checkMessages checks what publishing logical messages needs. Without REPLICATION_MESSAGE_PREFIX, it
@@ -31,7 +31,7 @@ func (d *database) checkMessages(ctx context.Context) {
 
 	err = d.outbox.CheckMessages(ctx, d.conn, d.server)
 	if err == nil && (len(emitters) == 0 || emitters[0].Prefix == prefix) { // otherwise checkEmitFunction explains the refusal
-		err = relay.CheckPrefix(ctx, d.conn, &d.outbox, d.server)
+		err = admission.CheckPrefix(ctx, d.conn, &d.outbox, d.server)
 	}
 	if err != nil {
 		text, fix := explain(err)

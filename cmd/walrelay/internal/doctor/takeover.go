@@ -9,6 +9,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/relay"
+	"walrelay/relay/admission"
 	"walrelay/replication/slotlifecycle"
 )
 
@@ -80,7 +81,7 @@ func (d *database) checkLostSlot(ctx context.Context, stored state.State) {
 	}.WithState(stored, record, next))
 	switch {
 	case action.Question == slotlifecycle.PublishUnmarked:
-		err = relay.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
+		err = admission.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
 	case action.Step == slotlifecycle.PollFirst || action.Step == slotlifecycle.CopyThenStream: // the recovery is under way
 		return
 	default:

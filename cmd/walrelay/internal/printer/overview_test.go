@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"walrelay/relay"
+	"walrelay/relay/monitor"
 )
 
 var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
@@ -41,11 +42,11 @@ func backlog(seconds float64) func(*StatusReport) {
 }
 
 func toDo(text, command string) func(*StatusReport) {
-	return func(s *StatusReport) { s.ToDo = append(s.ToDo, relay.ToDo{Text: text, Command: command}) }
+	return func(s *StatusReport) { s.ToDo = append(s.ToDo, monitor.ToDo{Text: text, Command: command}) }
 }
 
 func errorAgo(d time.Duration) func(*StatusReport) {
-	return func(s *StatusReport) { s.Last = &relay.Failure{Text: "lock timeout", At: noon.Add(-d)} }
+	return func(s *StatusReport) { s.Last = &monitor.Failure{Text: "lock timeout", At: noon.Add(-d)} }
 }
 
 func TestClassify(t *testing.T) {
@@ -57,7 +58,7 @@ func TestClassify(t *testing.T) {
 		{report("failed", failed), "failed", "2 problems: first; second"},
 		{report("unfit standby", standby, func(s *StatusReport) { s.Ready, s.Reason = false, "no privilege" }), "not ready", "no privilege"},
 		{report("another replica leads", standby, backlog(10)), "leader elsewhere", ""},
-		{report("leader unknown", standby, func(s *StatusReport) { s.Waits = relay.Waits{} }), "standby", ""},
+		{report("leader unknown", standby, func(s *StatusReport) { s.Waits = monitor.Waits{} }), "standby", ""},
 		{report("no replica leads", standby, leaderless, backlog(90)), "no leader", "No relay is active: nothing is published"},
 		{report("the leader hangs", standby, backlog(90)), "lagging", "The oldest row has been pending for 1m30s; another relay is the leader"},
 		{report("old count", standby, backlog(90), func(s *StatusReport) { s.Counted = new(noon.Add(-89 * time.Second)) }), "leader elsewhere", ""},
@@ -67,7 +68,7 @@ func TestClassify(t *testing.T) {
 		{report("recovered", errorAgo(time.Hour)), "polling", ""},
 		{report("from PostgreSQL", peeked), "leader elsewhere", ""},
 		{report("from PostgreSQL, no relay", peeked, leaderless, toDo("None", "run")), "no leader", "None → run"},
-		{report("PostgreSQL refuses", peeked, func(s *StatusReport) { s.Waits, s.Reason = relay.Waits{}, "denied" }), "not ready", "denied"},
+		{report("PostgreSQL refuses", peeked, func(s *StatusReport) { s.Waits, s.Reason = monitor.Waits{}, "denied" }), "not ready", "denied"},
 	} {
 		c.s.Classify(noon)
 		if c.s.State != c.state || c.s.Problem != c.problem {
@@ -79,7 +80,7 @@ func TestClassify(t *testing.T) {
 // tenantReports returns 5,000 polled tenants. The last three are busy, without a leader, and failed.
 func tenantReports() (all []StatusReport) {
 	for i := range 5000 {
-		all = append(all, report(fmt.Sprintf("t_%04d.outbox", i), func(s *StatusReport) { s.Why, s.Poll = "no slot", &relay.Poll{Because: "no slot"} }))
+		all = append(all, report(fmt.Sprintf("t_%04d.outbox", i), func(s *StatusReport) { s.Why, s.Poll = "no slot", &monitor.Poll{Because: "no slot"} }))
 	}
 	backlog(10)(&all[4997])
 	leaderless(&all[4998])
@@ -166,13 +167,13 @@ func TestRunsAnyIgnoresTheView(t *testing.T) {
 func TestPausedTopicDoesNotHideDeadLetters(t *testing.T) {
 	paused := func(s *StatusReport) {
 		s.PausedTopics = []string{"orders"}
-		s.Aside = []relay.Aside{{Reason: "paused", Rows: 50_000}}
+		s.Aside = []monitor.Aside{{Reason: "paused", Rows: 50_000}}
 		toDo("Topic orders is paused", "walrelay resume --topic orders")(s)
 	}
 
 	deadLetters := func(rows int64) func(*StatusReport) {
 		return func(s *StatusReport) {
-			s.Aside = append(s.Aside, relay.Aside{Reason: "poison", Rows: rows})
+			s.Aside = append(s.Aside, monitor.Aside{Reason: "poison", Rows: rows})
 			toDo(fmt.Sprint(rows, " rows are dead-lettered"), "walrelay dead-letter list")(s)
 		}
 	}

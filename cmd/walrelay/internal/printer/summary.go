@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"walrelay/relay"
+	"walrelay/relay/monitor"
 )
 
 // View selects the pipelines that an overview lists. The zero value lists all, in their original
@@ -41,7 +42,7 @@ func NewOverview(info ProcessInfo, reports []StatusReport, v View, now time.Time
 	var listed []*StatusReport
 	for i := range reports {
 		s := &reports[i]
-		s.History = relay.History{}
+		s.History = monitor.History{}
 		s.Settings = nil
 
 		if s.State == "" {

@@ -1,0 +1,284 @@
+package admission
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/delivery"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/leader"
+	"walrelay/postgres/shard"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+)
+
+// gateInterval is how often a relay that may not publish reads the sharding record again.
+const gateInterval = 250 * time.Millisecond
+
+// Gate lets a session publish only if the table's stored sharding record allows it. Otherwise the relay
+// waits without a lock, so that it does not delay the relays that may publish.
+type Gate struct {
+	Options
+	closed atomic.Pointer[ClosedError] // nil unless the relay waits
+}
+
+// ClosedError is why the sharding record forbids a relay to publish.
+type ClosedError struct {
+	mismatch error // nil if the relay only waits for walrelay reshard
+}
+
+func (e *ClosedError) Error() string {
+	if e.mismatch != nil {
+		return e.mismatch.Error()
+	}
+	return "walrelay reshard is changing the shard count"
+}
+
+// queueAdmit runs under the advisory lock, before a session changes the slot or the state.
+func (g *Gate) queueAdmit(ctx context.Context, b *postgres.Batch, info table.Info, hasState bool) func() (delivery.Admission, error) {
+	switch {
+	case !g.Outbox.Shard.Whole():
+		return func() (delivery.Admission, error) {
+			if err := g.initSharding(ctx, b.Conn, info); err != nil {
+				return delivery.Admission{}, err
+			}
+			return g.queueChecks(ctx, postgres.NewBatch(b.Conn), info)() // b may have been sent before initSharding wrote
+		}
+	case !hasState:
+		return func() (delivery.Admission, error) { return delivery.Admission{}, nil }
+	}
+	return g.queueChecks(ctx, b, info)
+}
+
+// queueChecks compares the relay's settings with the stored sharding record and settings, and then stores them.
+func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.Info) func() (delivery.Admission, error) {
+	sharding := state.For(g.Outbox).QueueSharding(ctx, b, info)
+	settings := state.For(g.Outbox).QueueCheckSettings(ctx, b, info, g.Streams)
+	return func() (delivery.Admission, error) {
+		layout, err := g.checkRecord(ctx, b.Conn, info, sharding)
+		if err != nil {
+			return delivery.Admission{}, err
+		}
+
+		stored, leavesKeep, err := settings()
+		if err != nil {
+			return delivery.Admission{}, err
+		}
+
+		a := delivery.Admission{
+			StopAt:               layout.StopAt,
+			LeavingKeep:          leavesKeep,
+			ShardedByAggregateID: info.ShardedByAggregateID && !g.Outbox.IgnoresPartitionKey,
+		}
+		return a, g.recordSettings(ctx, b.Conn, info, stored, a)
+	}
+}
+
+// recordSettings stores the settings for the next leader and walrelay reshard. If PostgreSQL refuses the
+// statement, the session continues, unless RELAY_AFTER_PUBLISH has changed from or to keep, or an outdated Selection would remain.
+func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.Info, stored state.Settings, a delivery.Admission) error {
+	current := StoredSettings(g.ExactlyOnce, g.Outbox)
+	current.Naming = stored.NextNaming(g.Outbox)
+	current.Selection = state.SelectionOf(g.Outbox, info)
+	current.Routing = g.Relay.Routing()
+	current = current.Succeeding(stored, a.LeavingKeep, time.Now().UTC())
+
+	var err error
+	switch {
+	case current == stored:
+	case current.Matches(stored) && current.Marking == stored.Marking:
+		err = state.For(g.Outbox).AmendSettings(ctx, conn, info, current)
+	default:
+		err = state.For(g.Outbox).WriteSettings(ctx, conn, info, current)
+	}
+
+	routing := stored.Routing
+	if err == nil {
+		routing = current.Routing
+	}
+	g.Relay.Succeed(stored, info, routing)
+
+	switch {
+	case postgres.IsPermissionDenied(err): // the session reports missing privileges
+		return nil
+	case !postgres.IsRefused(conn, err), stored.Keeps() != current.Keeps() && stored != state.Settings{}, current.Marking != stored.Marking,
+		stored.Pending != "" && current.Selection != stored.Selection:
+		return err
+	}
+
+	current.Routing = stored.Routing
+	if current == stored { // storeRouting tries again
+		return nil
+	}
+
+	g.Log.Warn("cannot store the settings that walrelay reshard verifies", "error", err, "remedy", "restart the relay before you change the shard count")
+	return nil
+}
+
+func StoredSettings(transactional bool, o *table.Outbox) state.Settings {
+	s := state.Settings{Delivery: "at-least-once", AfterPublish: string(cmp.Or(o.AfterPublish, checkpoint.Mark))}
+	if transactional {
+		s.Delivery = "exactly-once"
+	}
+	return s
+}
+
+// initSharding applies RELAY_SHARDS to a table that has never had a leader or a slot.
+func (g *Gate) initSharding(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	o := g.Outbox
+	stored, why, err := state.For(o).ReadState(ctx, conn, info)
+	switch {
+	case err != nil:
+		return err
+	case stored.Phase != state.Unknown:
+		return nil
+	case why != "":
+		return &postgres.FatalError{Reason: "RELAY_SHARDS requires walrelay_state", Remedy: why}
+	}
+
+	sharding, err := state.For(o).ReadSharding(ctx, conn, info)
+	if err != nil {
+		return err
+	}
+	if sharding.Count > 1 {
+		return nil
+	}
+
+	whole := g.Slots.ForShard(shard.ID{})
+	if err := whole.Names.Resolve(ctx, conn, o.Table); err != nil {
+		return err
+	}
+	status, err := whole.Status(ctx, conn)
+	if err != nil {
+		return err
+	}
+	if status.Slot {
+		return nil
+	}
+
+	// If walrelay_state was dropped, relays with another count may still be publishing.
+	holders, err := leader.ReadHolders(ctx, conn, info.TableOID)
+	if err != nil {
+		return err
+	}
+	if holders.Reshard {
+		return nil
+	}
+
+	for id := range holders.Shards {
+		if id.Count != o.Shard.Count {
+			return fmt.Errorf("a relay with RELAY_SHARDS=%d is active on table %s", id.Count, o.Table)
+		}
+	}
+
+	key, err := o.ShardKeySQL(info)
+	if err != nil {
+		return err
+	}
+
+	return state.For(o).InitSharding(ctx, conn, info, state.Sharding{Count: o.Shard.Count, Key: key})
+}
+
+// check returns the sharding record in effect, and a *closedError if the relay may not publish now.
+func (g *Gate) Check(ctx context.Context, conn *pgx.Conn, info table.Info) (state.Sharding, error) {
+	return g.checkRecord(ctx, conn, info, state.For(g.Outbox).QueueSharding(ctx, postgres.NewBatch(conn), info))
+}
+
+func (g *Gate) checkRecord(ctx context.Context, conn *pgx.Conn, info table.Info, read func() (state.Sharding, error)) (state.Sharding, error) {
+	o := g.Outbox
+	sharding, err := read()
+	if err != nil {
+		return sharding, err
+	}
+
+	if err := sharding.Check(o); err != nil {
+		return sharding, &ClosedError{err}
+	}
+	if err := state.For(o).CheckKey(sharding, info); err != nil {
+		return sharding, err
+	}
+	if !sharding.Stop && sharding.StopAt == 0 {
+		return sharding, nil
+	}
+
+	holders, err := leader.ReadHolders(ctx, conn, info.TableOID)
+	if err != nil {
+		return sharding, err
+	}
+
+	if !holders.Reshard {
+		// The command was interrupted, or has finished since the first read.
+		if now, err := state.For(o).ReadSharding(ctx, conn, info); err != nil || now != sharding {
+			return sharding, errors.Join(err, &ClosedError{})
+		}
+		sharding.Stop = false
+		sharding.StopAt = 0
+		return sharding, nil
+	}
+
+	if !sharding.Stop {
+		status, err := g.Slots.Status(ctx, conn)
+		if err != nil {
+			return sharding, err
+		}
+		if status.ConfirmedFlush < sharding.StopAt {
+			return sharding, nil
+		}
+	}
+
+	return sharding, &ClosedError{}
+}
+
+// wait blocks until the sharding record allows the relay to publish.
+func (g *Gate) Wait(ctx context.Context, closed *ClosedError) error {
+	defer g.closed.Store(nil)
+
+	g.close(closed)
+	return g.Outbox.WithConn(ctx, func(conn *pgx.Conn, info table.Info) error {
+		for {
+			if _, err := g.Check(ctx, conn, info); !errors.As(err, &closed) {
+				return err
+			}
+			g.close(closed)
+			if err := timing.Sleep(ctx, gateInterval); err != nil {
+				return err
+			}
+		}
+	})
+}
+
+// close reports why the relay waits. If the shard count has changed, it ends the term, because relays with
+// that count may publish older events of the same keys.
+//
+// Merely waiting for walrelay reshard keeps the term, or the next session would resend acknowledged events.
+// If the count changes and changes back unnoticed, that session finds its name erased from walrelay_state.
+func (g *Gate) close(why *ClosedError) {
+	last := g.closed.Swap(why)
+	if last != nil && last.Error() == why.Error() {
+		return
+	}
+
+	if why.mismatch == nil {
+		g.Log.Info("waiting for walrelay reshard")
+		return
+	}
+
+	g.Relay.ShardCountChanged()
+	g.Log.Warn("not publishing: waiting for the shard count to match", "reason", why.mismatch)
+}
+
+// Closed reports whether the relay waits. mismatch is nil if it only waits for walrelay reshard.
+func (g *Gate) Closed() (closed bool, mismatch error) {
+	if why := g.closed.Load(); why != nil {
+		return true, why.mismatch
+	}
+	return false, nil
+}
