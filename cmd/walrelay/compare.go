@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/compare"
 	"walrelay/cmd/walrelay/internal/demo"
 	"walrelay/config"
@@ -39,7 +40,7 @@ func compareCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:         "compare",
 		Short:       "Compare the latency and cost of WAL mode and polling on your servers",
-		Annotations: actsOn(oneTable),
+		Annotations: cli.ActsOn(cli.OneTable),
 		Long: `Sends the same load through each mode (wal, polling+notify, polling). Reports the latency from commit
 to consumer, its breakdown by pipeline stage, and the cost to the database and the relay.
 
@@ -52,12 +53,12 @@ With --demo, the command starts its own temporary servers.`,
 		Example: `  walrelay compare --demo --for 20s --html report.html
   DATABASE_URL=postgres://postgres@db/shop KAFKA_BROKERS=kafka:9092 walrelay compare --rate 500
   walrelay compare --modes wal,polling --per-tx 10 --json -`,
-		Args: noArgs,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := f.check(names); err != nil {
-				return &usageError{err}
+				return &cli.UsageError{Err: err}
 			}
-			ctx, stop := stopOnSignals(cmd.Context(), slog.New(slog.DiscardHandler), func() { os.Exit(exitFailure) }, hangup()...)
+			ctx, stop := cli.StopOnSignals(cmd.Context(), slog.New(slog.DiscardHandler), func() { os.Exit(cli.ExitFailure) }, cli.Hangup()...)
 			defer stop()
 			return f.run(ctx, cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},
@@ -233,7 +234,7 @@ const tracedName = "run-traced"
 // tracedCommand returns the hidden command that compare runs as the relay under test.
 func tracedCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: tracedName, Hidden: true, Args: noArgs,
+		Use: tracedName, Hidden: true, Args: cli.NoArgs,
 		Short: "Run the relay with event tracing (used by compare)",
 		Long:  "Runs the relay and writes event timestamps to file descriptor 3. Used internally by compare.",
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -256,7 +257,7 @@ func tracedCommand() *cobra.Command {
 				err = errors.Join(err, <-written, pipe.Close())
 			}()
 
-			log := newLogger(cfg.Log, cmd.ErrOrStderr())
+			log := cli.NewLogger(cfg.Log, cmd.ErrOrStderr())
 			memory.SetLimit(cfg.Relay.MemoryLimit)
 
 			p, err := newProcess(cfg, log, trace)
@@ -264,7 +265,7 @@ func tracedCommand() *cobra.Command {
 				return err
 			}
 
-			ctx, stop := stopOnSignals(cmd.Context(), log, p.relay.Abort)
+			ctx, stop := cli.StopOnSignals(cmd.Context(), log, p.relay.Abort)
 			defer stop()
 
 			return p.Run(ctx)

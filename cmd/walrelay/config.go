@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/internal/spelling"
@@ -22,7 +23,7 @@ func configCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:         "config [name or word]",
 		Short:       "List the environment variables, or validate them",
-		Annotations: actsOn(allPipelines),
+		Annotations: cli.ActsOn(cli.AllPipelines),
 		Long: `Lists every environment variable that walrelay reads, with its default and description. With a
 variable's name, it shows only that variable. With any other word, it shows those that have the word in
 their name or description.
@@ -39,13 +40,13 @@ all problems. Secrets are never printed. Use "walrelay doctor" to check the serv
 			found := findSettings(search)
 			switch {
 			case check && asJSON:
-				return &usageError{errors.New("--check and --json cannot be combined")}
+				return &cli.UsageError{Err: errors.New("--check and --json cannot be combined")}
 			case check && len(args) > 0:
-				return &usageError{fmt.Errorf("--check takes no arguments, but got %q", search)}
+				return &cli.UsageError{Err: fmt.Errorf("--check takes no arguments, but got %q", search)}
 			case check:
 				return checkConfig(cmd.OutOrStdout(), cmd.ErrOrStderr())
 			case len(found) == 0:
-				return &usageError{fmt.Errorf(`no variable matches %q: try a shorter word, or "walrelay config" for all of them`, search)}
+				return &cli.UsageError{Err: fmt.Errorf(`no variable matches %q: try a shorter word, or "walrelay config" for all of them`, search)}
 			case asJSON:
 				return listJSON(cmd.OutOrStdout(), found)
 			}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 )
@@ -36,7 +37,7 @@ func TestConfigSearch(t *testing.T) {
 	} {
 		args := append([]string{"config"}, strings.Fields(search)...)
 		code, stdout, stderr := call(t, nil, args...)
-		if got := listedName.FindAllString(stdout, -1); code != exitOK || !slices.Equal(got, want) {
+		if got := listedName.FindAllString(stdout, -1); code != cli.ExitOK || !slices.Equal(got, want) {
 			t.Errorf("%s: exit code %d and %q, want %q\n%s", search, code, got, want, stderr)
 		}
 
@@ -47,7 +48,7 @@ func TestConfigSearch(t *testing.T) {
 		}
 	}
 	for args, want := range map[string]string{"config nonesuch": `no variable matches "nonesuch"`, "config --check tls": "--check takes no arguments"} {
-		if code, stdout, stderr := call(t, nil, strings.Fields(args)...); code != exitConfig || stdout != "" || !strings.Contains(stderr, want) {
+		if code, stdout, stderr := call(t, nil, strings.Fields(args)...); code != cli.ExitConfig || stdout != "" || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit code %d\n%s%s", args, code, stdout, stderr)
 		}
 	}
@@ -65,7 +66,7 @@ func TestCheckNotesAMisspeltPlaceholder(t *testing.T) {
 			"ROUTER_TOPIC":   topic,
 			"ROUTER_HEADERS": "service",
 		}
-		if code, _, stderr := call(t, environ, "config", "--check"); code != exitOK || stderr != want {
+		if code, _, stderr := call(t, environ, "config", "--check"); code != cli.ExitOK || stderr != want {
 			t.Errorf("%s: exit code %d and %q, want %q", topic, code, stderr, want)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/demo"
 	"walrelay/config"
 	"walrelay/runner/memory"
@@ -21,7 +22,7 @@ func demoCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:         "demo",
 		Short:       "Run a local demo with PostgreSQL, a broker, a producer, the relay and a consumer",
-		Annotations: actsOn(noPipeline),
+		Annotations: cli.ActsOn(cli.NoPipeline),
 		Long: `Starts a temporary PostgreSQL server, an embedded Kafka broker, a small order service and the relay.
 It prints each consumed event with its latency from commit, and a summary on Ctrl-C or after --for.
 All data is removed on exit.
@@ -39,21 +40,21 @@ relay, router and log settings apply.`,
   walrelay demo --rate 0
   walrelay demo --rate 200 --for 30s
   ROUTER_TOPIC='{service}.{aggregate}' walrelay demo`,
-		Args: noArgs,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !(rate >= 0 && rate <= 10_000) { // NaN too
-				return &usageError{errors.New("--rate must be from 0 to 10000 events per second")}
+				return &cli.UsageError{Err: errors.New("--rate must be from 0 to 10000 events per second")}
 			}
 
 			signal.Ignore(syscall.SIGTTIN) // as a background job, fail to read the terminal instead of being suspended
 			stderr := cmd.ErrOrStderr()
 			stdout := cmd.OutOrStdout()
-			ctx, stop := stopOnSignals(cmd.Context(), slog.New(slog.DiscardHandler), func() { os.Exit(exitFailure) })
+			ctx, stop := cli.StopOnSignals(cmd.Context(), slog.New(slog.DiscardHandler), func() { os.Exit(cli.ExitFailure) })
 			defer stop()
 
 			return demo.Run(ctx, demo.Options{
 				Rate: rate, For: duration, In: cmd.InOrStdin(), Out: stdout, Colour: demo.Terminal(stdout), Environ: os.Environ(),
-				Log:   func(l config.Log) *slog.Logger { return newLogger(l, stderr) },
+				Log:   func(l config.Log) *slog.Logger { return cli.NewLogger(l, stderr) },
 				Start: startDemo,
 			})
 		},

@@ -4,6 +4,8 @@ import (
 	"net"
 	"strings"
 	"testing"
+
+	"walrelay/cmd/walrelay/internal/cli"
 )
 
 // The comparison of the settings connects before the command does, which must not double the wait.
@@ -21,7 +23,7 @@ func TestCommandsWaitOnceForAHangingDatabase(t *testing.T) {
 			"KAFKA_BROKERS":  address,
 			"ROUTER_SERVICE": "shop",
 		}, strings.Fields(command)...)
-		if code != exitFailure || !strings.Contains(stderr, "no connection to PostgreSQL at "+address) {
+		if code != cli.ExitFailure || !strings.Contains(stderr, "no connection to PostgreSQL at "+address) {
 			t.Errorf("%s: exit code %d, with %s", command, code, stderr)
 		}
 		if n := countWaiting(t, hanging); n > 1 {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"unicode/utf8"
 
-	"walrelay/cmd/walrelay/internal/inspect"
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/test/harness"
 )
@@ -33,7 +33,7 @@ func TestInspect(t *testing.T) {
 
 	// The only publishable candidate is inspected automatically.
 	code, stdout, stderr := runInspect(t, db)
-	if code != exitOK || stderr != "" {
+	if code != cli.ExitOK || stderr != "" {
 		t.Fatalf("exit code %d, stderr %s", code, stderr)
 	}
 
@@ -59,7 +59,7 @@ func TestInspect(t *testing.T) {
 
 	const settings = "OUTBOX_TABLE=public.shop_outbox\nOUTBOX_COLUMN_EVENT_TYPE=kind\nOUTBOX_COLUMN_PAYLOAD=body\nOUTBOX_COLUMN_PUBLISHED_AT=sent_at\n"
 	code, stdout, stderr = runInspect(t, db, "--env")
-	if code != exitOK || stdout != settings || !strings.Contains(stderr, "#ROUTER_TOPIC=") {
+	if code != cli.ExitOK || stdout != settings || !strings.Contains(stderr, "#ROUTER_TOPIC=") {
 		t.Errorf("--env: exit code %d, stdout\n%s\nwant\n%s\nstderr\n%s", code, stdout, settings, stderr)
 	}
 
@@ -71,14 +71,14 @@ func TestInspect(t *testing.T) {
 	}
 
 	err := json.Unmarshal([]byte(stdout), &report)
-	if err != nil || code != exitOK || report.Table != "public.shop_outbox" || len(report.Records) != 3 || report.Records[0].Key != "1" {
+	if err != nil || code != cli.ExitOK || report.Table != "public.shop_outbox" || len(report.Records) != 3 || report.Records[0].Key != "1" {
 		t.Errorf("--json: exit code %d, error %v, stderr %s, report %+v", code, err, stderr, report)
 	}
 
 	// A table without events is refused in every form.
 	for _, args := range [][]string{{"mail_outbox"}, {"mail_outbox", "--env"}} {
 		code, stdout, stderr = runInspect(t, db, args...)
-		if code != exitFailure || stdout != "" || !strings.Contains(stderr, "a row points to a row of another table (letter_type, letter_id)") {
+		if code != cli.ExitFailure || stdout != "" || !strings.Contains(stderr, "a row points to a row of another table (letter_type, letter_id)") {
 			t.Errorf("%v: exit code %d, stdout %q, stderr %q", args, code, stdout, stderr)
 		}
 	}
@@ -119,7 +119,7 @@ func TestInspectOmitsAdviceThatWasFollowed(t *testing.T) {
 
 	report := func(t *testing.T) string {
 		code, stdout, stderr := runInspect(t, db, "outbox")
-		if code != exitOK {
+		if code != cli.ExitOK {
 			t.Fatalf("exit code %d, stderr %s", code, stderr)
 		}
 		return strings.Join(strings.Fields(stdout), " ")
@@ -227,14 +227,14 @@ func TestInspectPrefersTheTableWithAUsualPayload(t *testing.T) {
 		t.Setenv("OUTBOX_COLUMN_PAYLOAD", payload)
 		for _, args := range [][]string{nil, {"--env"}} {
 			code, stdout, stderr := runInspect(t, db, args...)
-			if code != exitOK || !strings.Contains(stdout, "OUTBOX_TABLE=public.shop_outbox\n") || strings.Contains(stdout, "For details") {
+			if code != cli.ExitOK || !strings.Contains(stdout, "OUTBOX_TABLE=public.shop_outbox\n") || strings.Contains(stdout, "For details") {
 				t.Errorf("%v with the payload %q: exit code %d\n%s%s", args, payload, code, stdout, stderr)
 			}
 		}
 	}
 
 	db.Exec(t, "ALTER TABLE shop_outbox ALTER message TYPE varchar(255)")
-	if code, _, stderr := runInspect(t, db, "--env"); code == exitOK || !strings.Contains(stderr, "2 tables look like an outbox") {
+	if code, _, stderr := runInspect(t, db, "--env"); code == cli.ExitOK || !strings.Contains(stderr, "2 tables look like an outbox") {
 		t.Errorf("with two short payloads: exit code %d, %s", code, stderr)
 	}
 }
@@ -250,7 +250,7 @@ func TestInspectExplainsAGivenTimeOfAnotherType(t *testing.T) {
 			t.Setenv(name, value)
 
 			code, stdout, stderr := runInspect(t, db, "outbox", "--json")
-			if code != exitOK || !strings.Contains(stdout, "must be timestamptz") || !strings.Contains(stdout, `"fate": "open"`) {
+			if code != cli.ExitOK || !strings.Contains(stdout, "must be timestamptz") || !strings.Contains(stdout, `"fate": "open"`) {
 				t.Errorf("exit code %d\n%s%s", code, stdout, stderr)
 			}
 		})
@@ -277,16 +277,5 @@ func TestInspectCountsPendingRowsAmongManyLeases(t *testing.T) {
 				t.Errorf("missing %q:\n%.2000s%s", want, stdout, stderr)
 			}
 		})
-	}
-}
-
-// With a shared table, the events of both services would go to the topics of the leader's service.
-func TestInspectDoesNotAdviseSharingATable(t *testing.T) {
-	var out strings.Builder
-	printer.Candidates(&out, []inspect.Candidate{{Name: "billing.outbox"}, {Name: "orders.outbox"}})
-
-	const want = "have the same columns. Run one relay per table, or list them as pipelines in RELAY_PIPELINES."
-	if got := strings.Join(strings.Fields(out.String()), " "); !strings.Contains(got, want) {
-		t.Errorf("got %s", got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/internal/localdev"
 	"walrelay/test/harness"
 )
@@ -26,9 +27,9 @@ func (l *slowLog) Write(line []byte) (int, error) {
 func TestLogIsSynchronousUntilAWriteBlocksForASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		out := &slowLog{reading: make(chan struct{})}
-		time.AfterFunc(logPatience-time.Millisecond, func() { close(out.reading) })
+		time.AfterFunc(cli.LogPatience-time.Millisecond, func() { close(out.reading) })
 
-		fmt.Fprintln(newLogQueue(out, "text"), "first")
+		fmt.Fprintln(cli.NewLogQueue(out, "text"), "first")
 		if got := out.text.String(); got != "first\n" {
 			t.Errorf("the log has %q after the write", got)
 		}
@@ -38,18 +39,18 @@ func TestLogIsSynchronousUntilAWriteBlocksForASecond(t *testing.T) {
 func TestBlockedLogKeepsSomeLinesAndCountsTheRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		out := &slowLog{reading: make(chan struct{})}
-		queue := newLogQueue(out, "json")
+		queue := cli.NewLogQueue(out, "json")
 
 		began := time.Now()
 		var kept strings.Builder
-		for n := range maxQueuedLines + 7 {
+		for n := range cli.MaxQueuedLines + 7 {
 			fmt.Fprintln(queue, n)
-			if n < maxQueuedLines {
+			if n < cli.MaxQueuedLines {
 				fmt.Fprintln(&kept, n)
 			}
 		}
-		if waited := time.Since(began); waited != logPatience {
-			t.Errorf("the writes took %v, want %v", waited, logPatience)
+		if waited := time.Since(began); waited != cli.LogPatience {
+			t.Errorf("the writes took %v, want %v", waited, cli.LogPatience)
 		}
 
 		close(out.reading)
@@ -76,7 +77,7 @@ func TestRunExitsAlthoughItsLogIsBlocked(t *testing.T) {
 
 	out := &slowLog{reading: make(chan struct{})}
 	defer close(out.reading)
-	if code := execute(t.Context(), []string{"run"}, io.Discard, out); code != exitFailure {
-		t.Errorf("exit code %d, want %d", code, exitFailure)
+	if code := execute(t.Context(), []string{"run"}, io.Discard, out); code != cli.ExitFailure {
+		t.Errorf("exit code %d, want %d", code, cli.ExitFailure)
 	}
 }

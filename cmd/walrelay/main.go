@@ -8,22 +8,25 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
+	"walrelay/cmd/walrelay/internal/audit"
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/deadletters"
+	"walrelay/cmd/walrelay/internal/doctor"
+	"walrelay/cmd/walrelay/internal/importer"
+	"walrelay/cmd/walrelay/internal/inspect"
+	"walrelay/cmd/walrelay/internal/migrate"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/replay"
+	"walrelay/cmd/walrelay/internal/slots"
+	"walrelay/cmd/walrelay/internal/status"
 	"walrelay/config"
 )
 
-// Exit codes, as the help lists them.
-const (
-	exitOK      = 0
-	exitFailure = 1 // runtime failure
-	exitConfig  = 2 // invalid flags or environment
-)
-
 func main() {
+	cli.Version = version
 	os.Exit(execute(context.Background(), os.Args[1:], os.Stdout, os.Stderr))
 }
 
@@ -35,7 +38,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	root.SetErr(stderr)
 
 	cmd, err := root.ExecuteContextC(ctx)
-	if log, ok := root.ErrOrStderr().(*logQueue); ok { // a blocked log must not prevent the exit
+	if log, ok := root.ErrOrStderr().(*cli.LogQueue); ok { // a blocked log must not prevent the exit
 		log.Finish(func() { printError(cmd, err, stderr) })
 	} else {
 		printError(cmd, err, stderr)
@@ -43,19 +46,19 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 
 	switch {
 	case err == nil:
-		return exitOK
-	case errors.As(err, new(config.Problems)), errors.As(err, new(*usageError)):
-		return exitConfig
+		return cli.ExitOK
+	case errors.As(err, new(config.Problems)), errors.As(err, new(*cli.UsageError)):
+		return cli.ExitConfig
 	}
-	return exitFailure
+	return cli.ExitFailure
 }
 
 // printError prints the error with which a command has ended, if the command has not done so.
 func printError(cmd *cobra.Command, err error, stderr io.Writer) {
-	if err == nil || errors.Is(err, errReported) {
+	if err == nil || errors.Is(err, cli.ErrReported) {
 		return
 	}
-	stderr = errorOutput(cmd, os.Environ(), printer.EscapingWriter{Raw: stderr})
+	stderr = cli.ErrorOutput(cmd, os.Environ(), printer.EscapingWriter{Raw: stderr})
 
 	var problems config.Problems
 	switch {
@@ -64,21 +67,15 @@ func printError(cmd *cobra.Command, err error, stderr io.Writer) {
 		for _, p := range problems {
 			fmt.Fprintln(stderr, printer.FoldList(stderr, "  "+p.Error()))
 		}
-	case errors.As(err, new(*usageError)):
+	case errors.As(err, new(*cli.UsageError)):
 		fmt.Fprintf(stderr, "walrelay: %v\n", err)
 	default:
-		fmt.Fprintf(stderr, "walrelay: %s\n", printer.FoldList(stderr, withHints(cmd, err.Error())))
+		fmt.Fprintf(stderr, "walrelay: %s\n", printer.FoldList(stderr, cli.WithHints(cmd, err.Error())))
 	}
 }
 
-// usageError is an invalid command line.
-type usageError struct{ err error }
-
-func (e *usageError) Error() string { return e.err.Error() }
-func (e *usageError) Unwrap() error { return e.err }
-
 func newRoot() *cobra.Command {
-	root := commandGroup(&cobra.Command{
+	root := cli.CommandGroup(&cobra.Command{
 		Use:   "walrelay",
 		Short: "Publishes a transactional outbox from PostgreSQL to Kafka",
 		Long: `walrelay publishes events from a PostgreSQL outbox table to Kafka, by change data capture (logical
@@ -124,10 +121,10 @@ Exit codes:
 		SilenceErrors: true,
 	})
 
-	addSection(root, "Everyday commands", migrateCommand(), doctorCommand(), runCommand(), statusCommand(), deadLetterCommand(), configCommand())
-	addSection(root, "Evaluating and migrating", demoCommand(), compareCommand(), inspectCommand(), importCommand())
-	addSection(root, "Maintenance and recovery", auditCommand(), replayCommand(), pauseCommand(), resumeCommand(), slotCommand(), reshardCommand())
-	root.AddCommand(tracedCommand(), logLevelCommand(), healthcheckCommand(), versionCommand())
+	addSection(root, "Everyday commands", migrate.Command(), doctor.Command(), runCommand(), status.Command(), deadletters.Command(), configCommand())
+	addSection(root, "Evaluating and migrating", demoCommand(), compareCommand(), inspect.Command(), importer.Command())
+	addSection(root, "Maintenance and recovery", audit.Command(), replay.Command(), deadletters.PauseCommand(), deadletters.ResumeCommand(), slots.Command(), slots.ReshardCommand())
+	root.AddCommand(tracedCommand(), status.LogLevelCommand(), status.HealthcheckCommand(), versionCommand())
 	root.CompletionOptions.HiddenDefaultCmd = true
 
 	pipeline := root.PersistentFlags().String("pipeline", "", "act on this `name` in RELAY_PIPELINES, or this schema.table of OUTBOX_TABLES")
@@ -137,7 +134,7 @@ Exit codes:
 	}
 
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return &usageError{fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
+		return &cli.UsageError{Err: fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
 	})
 	return root
 }
@@ -149,33 +146,6 @@ func addSection(root *cobra.Command, title string, commands ...*cobra.Command) {
 		cmd.GroupID = title
 	}
 	root.AddCommand(commands...)
-}
-
-// commandGroup adds subcommands to cmd, which prints its help if none is given.
-func commandGroup(cmd *cobra.Command, others ...*cobra.Command) *cobra.Command {
-	cmd.Args = noArgs
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
-	cmd.AddCommand(others...)
-	return cmd
-}
-
-// noArgs rejects positional arguments and suggests a similarly named subcommand.
-func noArgs(cmd *cobra.Command, args []string) error {
-	if len(args) == 0 {
-		return nil
-	}
-
-	text := fmt.Sprintf("unknown command %q", cmd.CommandPath()+" "+args[0])
-	if cmd.HasSubCommands() {
-		cmd.SuggestionsMinimumDistance = 2
-		if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
-			text += ": did you mean " + strings.Join(near, " or ") + "?"
-		}
-	} else {
-		text = fmt.Sprintf("%s takes no arguments, but got %q", cmd.CommandPath(), args[0])
-	}
-
-	return &usageError{fmt.Errorf("%s\nsee: %s --help", text, cmd.CommandPath())}
 }
 
 // escapeOutput filters a command's standard output. Exempt are the commands that show only their

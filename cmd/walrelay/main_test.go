@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/config"
 	"walrelay/test/harness"
 	"walrelay/test/harness/logcheck"
@@ -52,46 +53,46 @@ func TestExitCodes(t *testing.T) {
 		code int
 		want string // substring of the output
 	}{
-		{"", nil, exitOK, "walrelay migrate up"},
-		{"--help", nil, exitOK, "Exit codes:"},
-		{"version", nil, exitOK, "walrelay "},
-		{"config", nil, exitOK, "REPLICATION_SLOT"},
-		{"config --check", good, exitOK, "ok: public.outbox of postgres://relay@127.0.0.1:1/shop to 127.0.0.1:1"},
-		{"config --check", nil, exitConfig, "2 problems"},
-		{"run", map[string]string{"KAFKA_LINGER": "x"}, exitConfig, "3 problems"},
-		{"run", map[string]string{"DATABASE_URL": "postgres://db/shop", "KAFKA_BROKERS": "k:9092", "LOG_FORMAT": "xml"}, exitConfig, "1 problem;"},
-		{"doctor now", good, exitConfig, "takes no arguments"},
-		{"rnu", nil, exitConfig, `did you mean run?`},
-		{"run now", nil, exitConfig, "takes no arguments"},
-		{"run --fast", nil, exitConfig, "walrelay run --help"},
-		{"migrate dwon", nil, exitConfig, "unknown command"},
-		{"config --check --json", nil, exitConfig, "cannot be combined"},
-		{"demo --rate -1", nil, exitConfig, "--rate"},
-		{"demo --rate NaN", nil, exitConfig, "--rate"},
-		{"demo --for x", nil, exitConfig, "--for"},
-		{"migrate print", nil, exitOK, `create table "public"."outbox"`},
-		{"migrate print --payload text", map[string]string{"OUTBOX_TABLE": "sales.events"}, exitOK, `create table "sales"."events"`},
-		{"migrate print --partitioned", map[string]string{"OUTBOX_TABLE": "sales.events"}, exitOK, `partition of "sales"."events"`},
-		{"migrate print --payload xml", nil, exitConfig, "jsonb, json, text or bytea"},
-		{"migrate role --name r", map[string]string{"RELAY_AFTER_PUBLISH": "delete"}, exitOK, `delete on "public"."outbox" to "r"`},
-		{"migrate up", nil, exitConfig, "DATABASE_URL (or DATABASE_URL_FILE) is not set"},
-		{"migrate up", good, exitFailure, "in DATABASE_URL"},
-		{"dead-letter", nil, exitOK, "update outbox_dead_letter set topic = null"},
-		{"dead-letter list", nil, exitConfig, "DATABASE_URL (or DATABASE_URL_FILE) is not set"},
-		{"dead-letter list --reason odd", good, exitConfig, "use poison, behind or paused"},
-		{"dead-letter list --since yesterday", good, exitConfig, "or 2h for two hours ago"},
-		{"dead-letter list", good, exitFailure, "no connection to PostgreSQL"},
-		{"dead-letter show", good, exitConfig, "by its event id"},
-		{"dead-letter retry --wait -1s", good, exitConfig, "--limit and --wait"},
-		{"dead-letter discard --yes", good, exitConfig, "specify which rows to discard"},
-		{"dead-letter discard --limit 3 --yes", good, exitConfig, "specify which rows to discard"},
-		{"pause --status --topic t", good, exitConfig, "cannot be combined"},
-		{"resume now", good, exitConfig, "takes no arguments"},
-		{"replay", good, exitConfig, "or --all"},
-		{"replay --all", nil, exitConfig, "2 problems"},
-		{"replay --all", good, exitFailure, "no connection to PostgreSQL"},
-		{"healthcheck", map[string]string{"HTTP_ADDR": "127.0.0.1:1", "KAFKA_LINGER": "x"}, exitFailure, "no relay answers on 127.0.0.1:1"},
-		{"healthcheck", map[string]string{"HTTP_ADDR": "off"}, exitConfig, "cannot be checked"},
+		{"", nil, cli.ExitOK, "walrelay migrate up"},
+		{"--help", nil, cli.ExitOK, "Exit codes:"},
+		{"version", nil, cli.ExitOK, "walrelay "},
+		{"config", nil, cli.ExitOK, "REPLICATION_SLOT"},
+		{"config --check", good, cli.ExitOK, "ok: public.outbox of postgres://relay@127.0.0.1:1/shop to 127.0.0.1:1"},
+		{"config --check", nil, cli.ExitConfig, "2 problems"},
+		{"run", map[string]string{"KAFKA_LINGER": "x"}, cli.ExitConfig, "3 problems"},
+		{"run", map[string]string{"DATABASE_URL": "postgres://db/shop", "KAFKA_BROKERS": "k:9092", "LOG_FORMAT": "xml"}, cli.ExitConfig, "1 problem;"},
+		{"doctor now", good, cli.ExitConfig, "takes no arguments"},
+		{"rnu", nil, cli.ExitConfig, `did you mean run?`},
+		{"run now", nil, cli.ExitConfig, "takes no arguments"},
+		{"run --fast", nil, cli.ExitConfig, "walrelay run --help"},
+		{"migrate dwon", nil, cli.ExitConfig, "unknown command"},
+		{"config --check --json", nil, cli.ExitConfig, "cannot be combined"},
+		{"demo --rate -1", nil, cli.ExitConfig, "--rate"},
+		{"demo --rate NaN", nil, cli.ExitConfig, "--rate"},
+		{"demo --for x", nil, cli.ExitConfig, "--for"},
+		{"migrate print", nil, cli.ExitOK, `create table "public"."outbox"`},
+		{"migrate print --payload text", map[string]string{"OUTBOX_TABLE": "sales.events"}, cli.ExitOK, `create table "sales"."events"`},
+		{"migrate print --partitioned", map[string]string{"OUTBOX_TABLE": "sales.events"}, cli.ExitOK, `partition of "sales"."events"`},
+		{"migrate print --payload xml", nil, cli.ExitConfig, "jsonb, json, text or bytea"},
+		{"migrate role --name r", map[string]string{"RELAY_AFTER_PUBLISH": "delete"}, cli.ExitOK, `delete on "public"."outbox" to "r"`},
+		{"migrate up", nil, cli.ExitConfig, "DATABASE_URL (or DATABASE_URL_FILE) is not set"},
+		{"migrate up", good, cli.ExitFailure, "in DATABASE_URL"},
+		{"dead-letter", nil, cli.ExitOK, "update outbox_dead_letter set topic = null"},
+		{"dead-letter list", nil, cli.ExitConfig, "DATABASE_URL (or DATABASE_URL_FILE) is not set"},
+		{"dead-letter list --reason odd", good, cli.ExitConfig, "use poison, behind or paused"},
+		{"dead-letter list --since yesterday", good, cli.ExitConfig, "or 2h for two hours ago"},
+		{"dead-letter list", good, cli.ExitFailure, "no connection to PostgreSQL"},
+		{"dead-letter show", good, cli.ExitConfig, "by its event id"},
+		{"dead-letter retry --wait -1s", good, cli.ExitConfig, "--limit and --wait"},
+		{"dead-letter discard --yes", good, cli.ExitConfig, "specify which rows to discard"},
+		{"dead-letter discard --limit 3 --yes", good, cli.ExitConfig, "specify which rows to discard"},
+		{"pause --status --topic t", good, cli.ExitConfig, "cannot be combined"},
+		{"resume now", good, cli.ExitConfig, "takes no arguments"},
+		{"replay", good, cli.ExitConfig, "or --all"},
+		{"replay --all", nil, cli.ExitConfig, "2 problems"},
+		{"replay --all", good, cli.ExitFailure, "no connection to PostgreSQL"},
+		{"healthcheck", map[string]string{"HTTP_ADDR": "127.0.0.1:1", "KAFKA_LINGER": "x"}, cli.ExitFailure, "no relay answers on 127.0.0.1:1"},
+		{"healthcheck", map[string]string{"HTTP_ADDR": "off"}, cli.ExitConfig, "cannot be checked"},
 	} {
 		t.Run(c.args, func(t *testing.T) {
 			code, stdout, stderr := call(t, c.env, strings.Fields(c.args)...)
@@ -101,7 +102,7 @@ func TestExitCodes(t *testing.T) {
 			if strings.Contains(stdout+stderr, "hunter22") {
 				t.Error("the password was printed")
 			}
-			if code != exitOK && stdout != "" {
+			if code != cli.ExitOK && stdout != "" {
 				t.Errorf("a failure printed to standard output: %s", stdout)
 			}
 		})
@@ -157,10 +158,10 @@ func TestHealthcheckEndpoints(t *testing.T) {
 
 	// A wildcard address is reached over loopback, and proxy settings are ignored.
 	env := map[string]string{"HTTP_ADDR": ":" + port, "HTTP_PROXY": "http://127.0.0.1:1"}
-	if code, stdout, stderr := call(t, env, "healthcheck"); code != exitOK || stdout != "ok\n" {
+	if code, stdout, stderr := call(t, env, "healthcheck"); code != cli.ExitOK || stdout != "ok\n" {
 		t.Errorf("%d %q %q", code, stdout, stderr)
 	}
-	if code, _, stderr := call(t, env, "healthcheck", "--ready"); code != exitFailure || !strings.Contains(stderr, "unhealthy: no message for 20s") {
+	if code, _, stderr := call(t, env, "healthcheck", "--ready"); code != cli.ExitFailure || !strings.Contains(stderr, "unhealthy: no message for 20s") {
 		t.Errorf("%d %q", code, stderr)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/test/harness"
 )
 
@@ -14,7 +15,7 @@ func TestMigrateExplainsEveryNumber(t *testing.T) {
 	} {
 		code, stdout, stderr := call(t, env, strings.Fields("migrate "+c.args)...)
 		lines := strings.Split(stdout, "\n")
-		if code != exitOK || len(lines) < 6 {
+		if code != cli.ExitOK || len(lines) < 6 {
 			t.Fatalf("migrate %s: exit code %d\n%s%s", c.args, code, stdout, stderr)
 		}
 		if !strings.HasPrefix(lines[2], "0003_notify") || !strings.Contains(lines[2], c.notify) || strings.Count(stdout, "0003") != 1 {

@@ -10,16 +10,17 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/status"
 )
 
 func TestStatusRequestsItsView(t *testing.T) {
 	queries := make(chan string, 1)
 	relay := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		queries <- r.URL.RawQuery
-		var reports []printer.StatusReport
+		var reports []status.Report
 		for i := range 51 {
-			s := printer.StatusReport{Pipeline: fmt.Sprintf("t_%d.outbox", i), ProcessInfo: printer.ProcessInfo{PID: 1}}
+			s := status.Report{Pipeline: fmt.Sprintf("t_%d.outbox", i), ProcessInfo: status.ProcessInfo{PID: 1}}
 			s.Ready, s.Phase, s.Led = true, "standby", new(i < 50)
 			if i == 50 {
 				s.Pipeline = "z.outbox"
@@ -27,8 +28,8 @@ func TestStatusRequestsItsView(t *testing.T) {
 			reports = append(reports, s)
 		}
 		limit, _ := strconv.Atoi(r.FormValue("limit"))
-		view := printer.View{Filter: r.FormValue("filter"), Limit: limit}
-		_ = json.NewEncoder(w).Encode(printer.NewOverview(printer.ProcessInfo{PID: 1, LogLevel: "info"}, reports, view, time.Now()).Body())
+		view := status.View{Filter: r.FormValue("filter"), Limit: limit}
+		_ = json.NewEncoder(w).Encode(status.NewOverview(status.ProcessInfo{PID: 1, LogLevel: "info"}, reports, view, time.Now()).Body())
 	}))
 	defer relay.Close()
 
@@ -46,7 +47,7 @@ func TestStatusRequestsItsView(t *testing.T) {
 		{"log-level", "limit=1", 0, "info"},
 	} {
 		code, stdout, stderr := call(t, map[string]string{"HTTP_ADDR": relay.Listener.Addr().String()}, strings.Fields(c.args)...)
-		if code != exitOK {
+		if code != cli.ExitOK {
 			t.Fatalf("%s: exit code %d: %s", c.args, code, stderr)
 		}
 		if query := <-queries; query != c.query || strings.Count(stdout, ".outbox") != c.listed || !strings.Contains(stdout, c.want) {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"io"
 	"log/slog"
 	"os"
 	"runtime"
@@ -13,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/config"
 	"walrelay/delivery"
 	"walrelay/relay"
@@ -23,7 +23,7 @@ func runCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:         "run",
 		Short:       "Run the relay until SIGTERM or SIGINT",
-		Annotations: actsOn(allPipelines),
+		Annotations: cli.ActsOn(cli.AllPipelines),
 		Long: `Publishes committed outbox rows until SIGTERM or SIGINT. A stream that has almost caught up then
 reads on for up to 3 seconds, and can publish further events. The relay waits up to
 RELAY_SHUTDOWN_TIMEOUT for Kafka to acknowledge in-flight records, confirms them and exits. A second
@@ -39,7 +39,7 @@ A process with a single relay uses half of the CPUs unless GOMAXPROCS is set.
 SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), starting at LOG_LEVEL.`,
 		Example: `  DATABASE_URL=postgres://walrelay@db:5432/shop KAFKA_BROKERS=kafka:9092 walrelay run
   DATABASE_URL_FILE=/run/secrets/database_url KAFKA_BROKERS=kafka:9092 LOG_FORMAT=json walrelay run`,
-		Args: noArgs,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			all, warnings, err := config.LoadAll(os.Environ())
 			if err != nil {
@@ -47,8 +47,8 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 			}
 
 			cfg := all[0].Config // for the process-wide settings
-			cmd.Root().SetErr(newLogQueue(cmd.ErrOrStderr(), cfg.Log.Format))
-			log, level := newAdjustableLogger(cfg.Log, cmd.ErrOrStderr())
+			cmd.Root().SetErr(cli.NewLogQueue(cmd.ErrOrStderr(), cfg.Log.Format))
+			log, level := cli.NewAdjustableLogger(cfg.Log, cmd.ErrOrStderr())
 			slog.SetDefault(log) // for libraries that use the default logger
 
 			for _, w := range warnings {
@@ -71,13 +71,13 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 				if each.Name != "" {
 					log = log.With("pipeline", each.Name)
 				}
-				log.Info("starting", "version", buildVersion(), "database", cfg.Database.Redacted(), "table", tablesOf(cfg),
+				log.Info("starting", "version", cli.BuildVersion(), "database", cfg.Database.Redacted(), "table", tablesOf(cfg),
 					"brokers", strings.Join(cfg.Kafka.Brokers, ","), "http", p.Address())
 			}
 
-			ctx, stop := stopOnSignals(cmd.Context(), log, p.relay.Abort)
+			ctx, stop := cli.StopOnSignals(cmd.Context(), log, p.relay.Abort)
 			defer stop()
-			defer adjustOnSignals(log, level)()
+			defer cli.AdjustOnSignals(log, level)()
 
 			if err := p.Run(ctx); err != nil {
 				return err
@@ -87,19 +87,6 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 			return nil
 		},
 	}
-}
-
-func newLogger(cfg config.Log, w io.Writer) *slog.Logger {
-	log, _ := newAdjustableLogger(cfg, w)
-	return log
-}
-
-// formatDuration makes JSON logs show "1.5s" instead of 1500000000.
-func formatDuration(_ []string, a slog.Attr) slog.Attr {
-	if a.Value.Kind() == slog.KindDuration {
-		a.Value = slog.StringValue(a.Value.Duration().String())
-	}
-	return a
 }
 
 // limitProcessors uses half of the CPUs unless GOMAXPROCS is set. This leaves room for servers on
@@ -169,7 +156,7 @@ func processRegistry() *prometheus.Registry {
 func buildInfo() prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "walrelay_build_info", Help: "Always 1, with the program's version as a label.",
-		ConstLabels: prometheus.Labels{"version": buildVersion()},
+		ConstLabels: prometheus.Labels{"version": cli.BuildVersion()},
 	}, func() float64 { return 1 })
 }
 

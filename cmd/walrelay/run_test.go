@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/internal/localdev"
 	"walrelay/test/harness"
 	"walrelay/test/harness/logcheck"
@@ -40,10 +41,10 @@ func TestMigrateRunAndStop(t *testing.T) {
 		"DATABASE_URL": db.URL(), "KAFKA_BROKERS": broker.Addr(), "HTTP_ADDR": "127.0.0.1:0", "LOG_FORMAT": "json",
 		"ROUTER_SERVICE": "shop", "REPLICATION_SLOT": db.Name, "KAFKA_HOME": "/opt/kafka",
 	}
-	if code, stdout, stderr := call(t, env, "migrate", "up", "--payload", "json"); code != exitOK || strings.Count(stdout, "applied now") != 6 {
+	if code, stdout, stderr := call(t, env, "migrate", "up", "--payload", "json"); code != cli.ExitOK || strings.Count(stdout, "applied now") != 6 {
 		t.Fatalf("migrate up: %d\n%s%s", code, stdout, stderr)
 	}
-	if code, stdout, stderr := call(t, env, "migrate", "status"); code != exitOK || strings.Contains(stdout, "pending") ||
+	if code, stdout, stderr := call(t, env, "migrate", "status"); code != cli.ExitOK || strings.Contains(stdout, "pending") ||
 		!strings.Contains(stdout, "max_slot_wal_keep_size is not set") {
 		t.Fatalf("migrate status: %d\n%s%s", code, stdout, stderr)
 	}
@@ -80,7 +81,7 @@ func TestMigrateRunAndStop(t *testing.T) {
 
 	select {
 	case code := <-done:
-		if code != exitOK {
+		if code != cli.ExitOK {
 			t.Errorf("exit code %d after SIGTERM\n%s", code, logs)
 		}
 	case <-time.After(waitTimeout):
@@ -117,7 +118,7 @@ func TestDemo(t *testing.T) {
 		}
 	}
 
-	if code != exitOK || t.Failed() {
+	if code != cli.ExitOK || t.Failed() {
 		t.Errorf("exit code %d\n%s%s", code, stdout, stderr)
 	}
 }

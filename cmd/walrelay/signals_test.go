@@ -7,11 +7,13 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"walrelay/cmd/walrelay/internal/cli"
 )
 
 func TestSecondSignalEndsTheWait(t *testing.T) {
 	aborted := make(chan struct{})
-	ctx, stop := stopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) })
+	ctx, stop := cli.StopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) })
 	defer stop()
 
 	interrupt := func() {
@@ -32,7 +34,7 @@ func TestSecondSignalEndsTheWait(t *testing.T) {
 	select {
 	case <-aborted:
 		t.Fatal("a duplicate signal aborted the shutdown")
-	case <-time.After(duplicateSignalWindow + 50*time.Millisecond):
+	case <-time.After(cli.DuplicateSignalWindow + 50*time.Millisecond):
 	}
 
 	interrupt()
@@ -46,7 +48,7 @@ func TestSecondSignalEndsTheWait(t *testing.T) {
 func TestHangupStopsButNeverAborts(t *testing.T) {
 	defer signal.Reset(syscall.SIGHUP, syscall.SIGPIPE)
 	aborted := make(chan struct{})
-	ctx, stop := stopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) }, syscall.SIGHUP)
+	ctx, stop := cli.StopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) }, syscall.SIGHUP)
 	defer stop()
 
 	for range 3 {
@@ -58,15 +60,15 @@ func TestHangupStopsButNeverAborts(t *testing.T) {
 		select {
 		case <-aborted:
 			t.Fatal("a repeated hangup aborted the shutdown")
-		case <-time.After(duplicateSignalWindow):
+		case <-time.After(cli.DuplicateSignalWindow):
 		}
 	}
 
-	if len(hangup()) != 1 {
+	if len(cli.Hangup()) != 1 {
 		t.Error("a command would not handle SIGHUP")
 	}
 	signal.Ignore(syscall.SIGHUP)
-	if len(hangup()) != 0 {
+	if len(cli.Hangup()) != 0 {
 		t.Error("a command would handle SIGHUP under nohup")
 	}
 }

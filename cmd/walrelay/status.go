@@ -1,302 +1,32 @@
 package main
 
 import (
-	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io"
-	"math"
-	"net"
-	"net/http"
-	"net/url"
 	"os"
-	"os/signal"
-	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
-	"github.com/spf13/cobra"
-
-	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/status"
 	"walrelay/config"
 	"walrelay/relay"
-	"walrelay/relay/monitor"
-	"walrelay/runner"
 )
 
-// newStatusReport fills in what the configuration determines.
-func newStatusReport(of config.Pipeline) printer.StatusReport {
-	s := printer.StatusReport{Pipeline: of.Name, Pooled: of.Pooled(), Settings: config.Effective(of.Config)}
-	s.Version = buildVersion()
-	s.SetDatabase(databaseOf(of.Config.Database.URL))
-	return s
-}
-
 // reporter returns a function that reports on one relay of the process.
-func (p *process) reporter(of config.Pipeline, status func() relay.Status) func() printer.StatusReport {
-	fixed := newStatusReport(of)
-	return func() printer.StatusReport {
+func (p *process) reporter(of config.Pipeline, current func() relay.Status) func() status.Report {
+	fixed := status.NewStatusReport(of)
+	return func() status.Report {
 		s := fixed
-		s.Status = status()
+		s.Status = current()
 		s.ProcessInfo = p.info()
 		s.Classify(time.Now())
 		return s
 	}
 }
 
-func (p *process) info() printer.ProcessInfo {
-	info := printer.ProcessInfo{Version: buildVersion(), PID: os.Getpid(), PIDScope: pidScope()}
+func (p *process) info() status.ProcessInfo {
+	info := status.ProcessInfo{Version: cli.BuildVersion(), PID: os.Getpid(), PIDScope: status.PidScope()}
 	if p.level != nil {
 		info.LogLevel = strings.ToLower(p.level.Level().String())
 	}
 	return info
-}
-
-// watchInterval is the refresh interval of --watch.
-const watchInterval = 2 * time.Second
-
-// overviewLimit is the number of pipelines that the text form lists without --all.
-const overviewLimit = 40
-
-func statusCommand() *cobra.Command {
-	var watch, asJSON, all bool
-	var view printer.View
-	cmd := &cobra.Command{
-		Use:         "status",
-		Short:       "Show readiness, backlog, slot lag and suggested actions",
-		Annotations: actsOn(runningRelay),
-		Long: `Shows the status of the relay on HTTP_ADDR. If none answers, or it serves a different table or
-database than OUTBOX_TABLE and DATABASE_URL specify, the command queries PostgreSQL for the backlog,
-dead letters, pauses, leadership and the replication slot.
-
-With several pipelines, it counts them by state and lists the first 40, one per line, with problems
-first. On a terminal, long lines are shortened; --pipeline shows one pipeline in full.
-
-It is read-only. Exit code 1 means that neither source was available. For an exit code that reflects
-readiness, use "walrelay healthcheck --ready".`,
-		Example: `  walrelay status
-  walrelay status --watch
-  walrelay status --filter "no leader"
-  walrelay status --json | jq .pending`,
-		Args: noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
-			defer stop()
-
-			switch {
-			case asJSON: // scripts get every matching pipeline
-			case all:
-				view.Limit = math.MaxInt32 // unlike 0, this still puts problems first
-			default:
-				view.Limit = overviewLimit
-			}
-
-			for {
-				s, note, err := loadStatus(ctx, view)
-				var text strings.Builder
-				switch {
-				case ctx.Err() != nil:
-					return nil
-				case err != nil && !watch:
-					return err
-				case err != nil:
-					fmt.Fprintln(&text, err)
-				case asJSON:
-					enc := json.NewEncoder(&text)
-					enc.SetEscapeHTML(false)
-					if !watch {
-						enc.SetIndent("", "  ")
-					}
-					_ = enc.Encode(s.Body()) // cannot fail: plain data, written to memory
-				case s.Pipelines != nil:
-					printer.Overview(&text, s, note, printer.Columns(cmd.OutOrStdout()), time.Now())
-				default:
-					printer.Status(&text, s, note, time.Now())
-				}
-
-				if watch && !asJSON {
-					_, _ = io.WriteString(cmd.Root().OutOrStdout(), "\x1b[H\x1b[2J") // clear the screen, bypassing escapeOutput
-				}
-
-				if _, err := io.WriteString(cmd.OutOrStdout(), text.String()); err != nil {
-					return err
-				}
-				if !watch {
-					return nil
-				}
-
-				select {
-				case <-ctx.Done():
-					return nil
-				case <-time.After(watchInterval):
-				}
-			}
-		},
-	}
-
-	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every two seconds until Ctrl-C")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print the contents of /status.json; with --watch, one line per refresh")
-	cmd.Flags().StringVar(&view.Filter, "filter", "", "list only pipelines with this `text` in their name, database, table, state or problem")
-	cmd.Flags().BoolVar(&all, "all", false, "list every pipeline, not only the first 40")
-	return cmd
-}
-
-// loadStatus queries the relay and falls back to PostgreSQL. note explains a fallback.
-func loadStatus(ctx context.Context, view printer.View) (s printer.StatusReport, note string, err error) {
-	cfg, _, err := config.Load(withPrefix(os.Environ(), "HTTP_ADDR="), "DATABASE_URL", "KAFKA_BROKERS")
-	if err != nil {
-		return s, "", err
-	}
-
-	s, err = fetchView(ctx, cfg.HTTP, view)
-	if servers := targetFromEnv().servers; err == nil && !isTable(s.Pipeline) && disjoint(servers, s.Servers) {
-		s.ToDo = append(s.ToDo, monitor.ToDo{
-			Text:    fmt.Sprintf("This relay connects to %s, but your environment specifies %s", strings.Join(s.Servers, ", "), strings.Join(servers, ", ")),
-			Command: "if these are different servers, set HTTP_ADDR to the other relay's address",
-		})
-	}
-	if err == nil || ctx.Err() != nil {
-		return s, "", err
-	}
-
-	note = fmt.Sprintf("No relay answers on %s. Status from PostgreSQL:", cfg.HTTP.Addr)
-	if cfg.HTTP.Addr == config.HTTPOff {
-		note = "HTTP_ADDR is off. Status from PostgreSQL:"
-	}
-
-	if _, wrong := errors.AsType[*wrongRelayError](err); wrong {
-		note = fmt.Sprintf("Warning: %v. Status from PostgreSQL:", err)
-	}
-
-	fetchErr := err
-	s, err = peekAll(ctx, view)
-	if problems, invalid := errors.AsType[config.Problems](err); invalid {
-		// The problems are only text: a wrapped configuration error would change the exit code from 1 to 2.
-		return s, "", fmt.Errorf("%w\ncannot query PostgreSQL instead:\n  %s", fetchErr, strings.Join(explainSettings(problems), "\n  "))
-	}
-
-	if _, wrong := errors.AsType[*wrongRelayError](fetchErr); wrong {
-		s.Reason = fetchErr.Error()
-		if err != nil {
-			err = errors.Join(fetchErr, err)
-		}
-	}
-
-	return s, note, err
-}
-
-// explainSettings returns the lines that say why the environment does not lead to PostgreSQL.
-func explainSettings(problems config.Problems) (lines []string) {
-	if errors.Is(problems, config.ErrNotSet) && len(config.PipelineNames(os.Environ())) == 0 {
-		return []string{"DATABASE_URL is not set", "load the relay's environment file, as in: set -a; . ./walrelay.env; set +a"}
-	}
-
-	for _, p := range problems {
-		lines = append(lines, p.Error())
-	}
-	return lines
-}
-
-// peek reads the status of one outbox from PostgreSQL.
-func peek(ctx context.Context, of config.Pipeline) (s printer.StatusReport, err error) {
-	ctx, done := context.WithTimeout(ctx, connectTimeout+time.Minute)
-	defer done()
-
-	s = newStatusReport(of)
-	status, err := relay.Peek(ctx, of.RelayOptions())
-	if err != nil {
-		status.Reason = err.Error()
-	}
-
-	s.Status = runner.Annotate(of, status)
-	s.Classify(time.Now())
-	return s, err
-}
-
-// maxStatusBytes allows for the overview of 5,000 tables with a long error each.
-const maxStatusBytes = 64 << 20
-
-// fetchStatus is fetchView for callers that need no list of pipelines.
-func fetchStatus(ctx context.Context, cfg config.HTTP) (printer.StatusReport, error) {
-	return fetchView(ctx, cfg, printer.View{Limit: 1})
-}
-
-// fetchView reads /status.json and verifies that the relay serves the configured outbox.
-func fetchView(ctx context.Context, cfg config.HTTP, view printer.View) (s printer.StatusReport, err error) {
-	if cfg.Addr == config.HTTPOff {
-		return s, errors.New("HTTP_ADDR is off")
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
-	defer cancel()
-
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, relayURL(ctx, cfg, "/status.json"), nil)
-	if err != nil {
-		return s, err
-	}
-
-	req.URL.RawQuery = withView(req.URL.Query(), view).Encode()
-
-	// Unlike the default transport, this one ignores HTTP_PROXY.
-	res, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(req)
-	if failed, ok := errors.AsType[*url.Error](err); ok {
-		err = failed.Err // the URL would only repeat the address
-	}
-	if err != nil {
-		return s, fmt.Errorf("no relay answers on %s: %w", cfg.Addr, err)
-	}
-	defer func() { err = errors.Join(err, res.Body.Close()) }()
-
-	selected := selectedPipeline(ctx)
-	if res.StatusCode == http.StatusNotFound && selected != "" {
-		return s, &wrongRelayError{addr: cfg.Addr, pipeline: selected}
-	}
-	if res.StatusCode != http.StatusOK {
-		return s, fmt.Errorf("the server on %s is not a compatible relay: %s", cfg.Addr, res.Status)
-	}
-
-	if err := json.NewDecoder(io.LimitReader(res.Body, maxStatusBytes)).Decode(&s); err != nil {
-		return s, fmt.Errorf("the server on %s is not a relay: %w", cfg.Addr, err)
-	}
-
-	if s.Table == "" && s.PID == 0 {
-		return s, fmt.Errorf("the server on %s is not a relay: check HTTP_ADDR", cfg.Addr)
-	}
-	if s.PID == 0 { // an embedded relay serves only relay.Status
-		s.Classify(time.Now())
-	}
-	if isTable(selected) && s.Pipeline != selected {
-		return s, &wrongRelayError{addr: cfg.Addr, pipeline: selected}
-	}
-
-	if names := config.PipelineNames(os.Environ()); len(names) > 0 && !s.RunsAny(names) {
-		return s, &wrongRelayError{addr: cfg.Addr, pipeline: strings.Join(names, " or ")}
-	}
-
-	if isTable(selected) {
-		return s, nil // the environment describes its template
-	}
-
-	return s, targetFromEnv().verify(cfg.Addr, s)
-}
-
-func withView(query url.Values, view printer.View) url.Values {
-	if view.Filter != "" {
-		query.Set("filter", view.Filter)
-	}
-	if view.Limit > 0 {
-		query.Set("limit", strconv.Itoa(view.Limit))
-	}
-	return query
-}
-
-// reachableAddr replaces a wildcard listen address with the loopback address.
-func reachableAddr(addr string) string {
-	host, port, err := net.SplitHostPort(addr)
-	if ip := net.ParseIP(host); err == nil && (host == "" || ip != nil && ip.IsUnspecified()) {
-		return net.JoinHostPort("127.0.0.1", port)
-	}
-	return addr
 }

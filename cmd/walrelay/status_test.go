@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/config"
 	"walrelay/relay"
 	"walrelay/relay/monitor"
@@ -21,7 +22,7 @@ func TestStepLevel(t *testing.T) {
 		want slog.Level
 	}{{slog.LevelInfo, 1, slog.LevelDebug}, {slog.LevelDebug, 1, slog.LevelDebug}, {slog.LevelInfo, -1, slog.LevelWarn},
 		{slog.LevelError, -1, slog.LevelError}, {slog.LevelError, 1, slog.LevelWarn}} {
-		if got := stepLevel(c.from, c.step); got != c.want {
+		if got := cli.StepLevel(c.from, c.step); got != c.want {
 			t.Errorf("%v by %d: %v, want %v", c.from, c.step, got, c.want)
 		}
 	}
@@ -32,7 +33,7 @@ func TestFinalErrorFollowsLogFormat(t *testing.T) {
 		"wrong configuration": {"LOG_FORMAT": "JSON", "RELAY_MODE": "quick", "KAFKA_BROKERS": "k:9092", "DATABASE_URL": "postgres://db/shop"},
 	} {
 		code, _, stderr := call(t, env, "run")
-		if code == exitOK || stderr == "" {
+		if code == cli.ExitOK || stderr == "" {
 			t.Errorf("%s: exit code %d and %q", name, code, stderr)
 		}
 
@@ -53,7 +54,7 @@ func TestStatusWithoutSettings(t *testing.T) {
 
 	for url, want := range map[string]string{"": "load the relay's environment file", "mysql://db/shop": "\n  DATABASE_URL"} {
 		code, _, stderr := call(t, map[string]string{"HTTP_ADDR": server.Listener.Addr().String(), "DATABASE_URL": url}, "status")
-		if code != exitFailure || !strings.Contains(stderr, "no relay answers") || !strings.Contains(stderr, want) ||
+		if code != cli.ExitFailure || !strings.Contains(stderr, "no relay answers") || !strings.Contains(stderr, want) ||
 			strings.Contains(stderr, "status.json") || strings.Contains(stderr, "IAM") {
 			t.Errorf("DATABASE_URL=%s: exit code %d, want %q\n%s", url, code, want, stderr)
 		}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/status"
 	"walrelay/config"
 )
 
@@ -26,12 +28,12 @@ func TestCommandsVerifyTheRelay(t *testing.T) {
 			code                int
 			want                string
 		}{
-			{"status", "", "", exitOK, "shop on db:5432"},
-			{"status", "outbox", server + "shop", exitOK, "This relay connects to db:5432"},
-			{"status", "billing", "", exitFailure, "not public.billing"},
-			{"healthcheck", "", server + "crm", exitFailure, `not public.outbox in database "crm"`},
-			{"log-level", "billing", server + "shop", exitFailure, "not public.billing"},
-			{"log-level", "", server + "shop", exitOK, "info"},
+			{"status", "", "", cli.ExitOK, "shop on db:5432"},
+			{"status", "outbox", server + "shop", cli.ExitOK, "This relay connects to db:5432"},
+			{"status", "billing", "", cli.ExitFailure, "not public.billing"},
+			{"healthcheck", "", server + "crm", cli.ExitFailure, `not public.outbox in database "crm"`},
+			{"log-level", "billing", server + "shop", cli.ExitFailure, "not public.billing"},
+			{"log-level", "", server + "shop", cli.ExitOK, "info"},
 		} {
 			env := map[string]string{
 				"HTTP_ADDR":    relay.Listener.Addr().String(),
@@ -51,7 +53,7 @@ func TestCommandsVerifyTheRelay(t *testing.T) {
 func TestStatusListsAllHosts(t *testing.T) {
 	var of config.Pipeline
 	of.Config.Database.URL = "postgres://relay@db:5432,127.0.0.1:1/shop"
-	report := newStatusReport(of)
+	report := status.NewStatusReport(of)
 	report.Table = "public.outbox"
 	relay := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(report) }))
 	defer relay.Close()

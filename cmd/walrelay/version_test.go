@@ -3,6 +3,8 @@ package main
 import (
 	"runtime/debug"
 	"testing"
+
+	"walrelay/cmd/walrelay/internal/cli"
 )
 
 func TestVersionOfAModule(t *testing.T) {
@@ -21,7 +23,7 @@ func TestVersionOfAModule(t *testing.T) {
 		{"a directory", replacedBy("(devel)"), "unknown"},
 		{"a tagged checkout", debug.Module{Version: "v1.2.3"}, "v1.2.3"},
 	} {
-		if got := versionOf(&debug.BuildInfo{Main: c.main}); got != c.want {
+		if got := cli.VersionOf(&debug.BuildInfo{Main: c.main}); got != c.want {
 			t.Errorf("%s: version %q, want %q", c.name, got, c.want)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"walrelay/cmd/walrelay/internal/audit"
-	"walrelay/cmd/walrelay/internal/replay"
+	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/test/integration/fixture"
 )
 
@@ -18,7 +18,7 @@ func auditLastHour(t testing.TB, f *fixture.Fixture) *audit.Report {
 	cfg := f.Config(t)
 	r, err := audit.Run(fixture.Within(t, 2*fixture.Limit), audit.Options{
 		Settings: cfg.Setup(), Kafka: cfg.Kafka,
-		Since: time.Now().Add(-time.Hour), Until: time.Now(), Examples: 5, Log: slog.New(slog.DiscardHandler), Line: replay.NewLine(io.Discard, false),
+		Since: time.Now().Add(-time.Hour), Until: time.Now(), Examples: 5, Log: slog.New(slog.DiscardHandler), Line: progress.NewLine(io.Discard, false),
 	})
 	if err != nil {
 		t.Fatalf("audit: %v", err)

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/cmd/walrelay/internal/audit"
-	"walrelay/cmd/walrelay/internal/replay"
+	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/replication/slotlifecycle"
 	"walrelay/test/integration/fixture"
 )
@@ -55,7 +55,7 @@ func TestCompactedPartitionWithoutOffsetIsRead(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	options := audit.Options{Settings: cfg.Setup(), Kafka: cfg.Kafka, Log: slog.New(slog.DiscardHandler), Line: replay.NewLine(io.Discard, false)}
+	options := audit.Options{Settings: cfg.Setup(), Kafka: cfg.Kafka, Log: slog.New(slog.DiscardHandler), Line: progress.NewLine(io.Discard, false)}
 	absent, err := audit.FindAbsent(t.Context(), options, slotlifecycle.Candidates{Conn: conn})
 	if err != nil {
 		t.Fatal(err)

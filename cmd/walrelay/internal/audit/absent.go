@@ -70,7 +70,7 @@ func findAbsent(ctx context.Context, o Options, absent *Absent, topics []Topic) 
 		a.report.Topics = append(a.report.Topics, Topic{Topic: t.Topic})
 	}
 
-	if err := a.auditShard(ctx, shard{count: 1}); err != nil {
+	if err := a.auditShard(ctx, shardSlot{count: 1}); err != nil {
 		absent.Close()
 		return nil, err
 	}

@@ -36,7 +36,7 @@ func (a *audit) auditAll(ctx context.Context) error {
 	a.cutover = newCutover()
 
 	reread := len(a.fromStart)
-	err := a.auditShard(ctx, shard{count: 1})
+	err := a.auditShard(ctx, shardSlot{count: 1})
 	if err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (a *audit) auditAll(ctx context.Context) error {
 
 	a.report = before
 	a.byValue = true
-	return a.auditShard(ctx, shard{count: 1})
+	return a.auditShard(ctx, shardSlot{count: 1})
 }
 
 // valueEntry is a row, a record, or in step 2 the summary of a key.

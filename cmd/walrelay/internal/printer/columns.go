@@ -10,9 +10,9 @@ import (
 	"walrelay/postgres"
 )
 
-// printColumns prints an aligned table and wraps long cells. widths has the maximum width of each
+// PrintColumns prints an aligned table and wraps long cells. widths has the maximum width of each
 // column but the last, which takes the rest of the screen.
-func printColumns(w io.Writer, lines [][]string, widths ...int) {
+func PrintColumns(w io.Writer, lines [][]string, widths ...int) {
 	for i := range widths {
 		longest := 0
 		for _, line := range lines {
@@ -34,7 +34,7 @@ func printColumns(w io.Writer, lines [][]string, widths ...int) {
 			if i < len(widths) {
 				width = widths[i]
 			}
-			cells[i] = wrapLines(Escape(cell), width)
+			cells[i] = WrapLines(Escape(cell), width)
 			height = max(height, len(cells[i]))
 		}
 
@@ -56,14 +56,14 @@ func printColumns(w io.Writer, lines [][]string, widths ...int) {
 	}
 }
 
-// paragraph prints wrapped text with a hanging indent. A "# " prefix is repeated on every line.
-func paragraph(w io.Writer, prefix, text string) {
+// Paragraph prints wrapped text with a hanging indent. A "# " prefix is repeated on every line.
+func Paragraph(w io.Writer, prefix, text string) {
 	var lines []string
 	for part, isSQL := range postgres.SplitSQL(text) {
 		if isSQL {
 			lines = append(lines, Escape(part))
 		} else {
-			lines = append(lines, wrapLines(Escape(part), Screen-len(prefix))...)
+			lines = append(lines, WrapLines(Escape(part), Screen-len(prefix))...)
 		}
 	}
 
@@ -75,8 +75,8 @@ func paragraph(w io.Writer, prefix, text string) {
 	}
 }
 
-// wrapLines collapses whitespace and wraps text at width.
-func wrapLines(text string, width int) (lines []string) {
+// WrapLines collapses whitespace and wraps text at width.
+func WrapLines(text string, width int) (lines []string) {
 	for text = strings.Join(strings.Fields(text), " "); text != "" || lines == nil; {
 		lines = append(lines, cutLine(&text, width))
 	}

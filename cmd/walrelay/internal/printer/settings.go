@@ -31,6 +31,6 @@ func Settings(w io.Writer, settings []config.Setting) {
 		if s.Secret {
 			doc += " " + s.Name + "_FILE reads it from a file."
 		}
-		paragraph(w, strings.Repeat(" ", 4), doc)
+		Paragraph(w, strings.Repeat(" ", 4), doc)
 	}
 }

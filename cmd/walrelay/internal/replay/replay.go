@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/decoder"
 	"walrelay/internal/timing"
 	"walrelay/outbox/identity"
@@ -35,7 +36,7 @@ type Options struct {
 	Topic  string // overrides the routed topic if not empty
 	Rate   int    // maximum events per second; 0 means unlimited
 	Log    *slog.Logger
-	Line   *Line // shows progress
+	Line   *progress.Line // shows progress
 }
 
 // Replay is a single-use replay: call Survey, Run and Close.

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/twmb/franz-go/pkg/kfake"
 
+	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/config"
 	"walrelay/decoder"
@@ -123,35 +124,11 @@ func TestConditions(t *testing.T) {
 	}
 }
 
-func TestProgress(t *testing.T) {
-	var m meter
-	at := time.Unix(1000, 0)
-	for i := range 100 { // 50 per second, then 500
-		done := int64(10 * i)
-		if i > 50 {
-			done = int64(500 + 100*(i-50))
-		}
-		m.sample(at, done)
-		at = at.Add(sampleInterval)
-	}
-
-	if text := m.describe(10_400); text != "5400 of 10400 events (51 %), 500/s, 10s left" {
-		t.Error(text)
-	}
-
-	for range maxSamples {
-		m.sample(at, 5400)
-	}
-	if text := m.describe(10_400); text != "5400 of 10400 events (51 %), waiting for kafka" {
-		t.Error(text)
-	}
-}
-
 // Log output erases the progress line only on a terminal.
 func TestLine(t *testing.T) {
 	for terminal, want := range map[bool]string{true: "half|CLEAR|oops\nall|CLEAR|", false: "oops\nall\n"} {
 		var out bytes.Buffer
-		l := NewLine(&out, terminal)
+		l := progress.NewLine(&out, terminal)
 		l.Set("half", false)
 		if _, err := l.Write([]byte("oops\n")); err != nil {
 			t.Fatal(err)
@@ -187,7 +164,7 @@ func TestInterruptBeforeTheCursorOpensIsAnError(t *testing.T) {
 	}
 
 	r, err := New(Options{Settings: cfg.Setup(), Kafka: cfg.Kafka,
-		Log: slog.New(slog.DiscardHandler), Line: NewLine(io.Discard, false), Filter: Filter{Rows: Rows{From: "a"}}})
+		Log: slog.New(slog.DiscardHandler), Line: progress.NewLine(io.Discard, false), Filter: Filter{Rows: Rows{From: "a"}}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,304 @@
+package audit
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/progress"
+	"walrelay/config"
+)
+
+// auditHeapLimit keeps the process, including its code and stacks, within about 80 MiB.
+const auditHeapLimit = 38 << 20
+
+// auditOutput holds the flags that affect only how the result is reported.
+type auditOutput struct{ json, strict bool }
+
+var errAuditInterrupted = errors.New("audit interrupted: there is no result")
+
+func (o auditOutput) passes(r *Report) bool {
+	return !r.Failed() && (!o.strict || r.Unverified == 0)
+}
+
+func Command() *cobra.Command {
+	var since, until cli.TimeFlag
+	var examples int
+	var ignoreValues bool
+	var eventID, aggregateID string
+	var output auditOutput
+	cmd := &cobra.Command{
+		Use:         "audit",
+		Short:       "Verify that every published row is on Kafka, or find out where one event is",
+		Annotations: cli.ActsOnAllTablesUnless("event-id"),
+		Long: `Compares the published rows of the outbox table with the committed records on Kafka, by event id,
+topic, key, value and partition. Reports missing, mismatched, duplicated and out-of-order events.
+Run it with the relay's environment. It changes nothing, and the relay can keep running.
+
+--event-id reports where one event is: it has no row, or is pending, blocked by a dead letter,
+dead-lettered, discarded, on Kafka at a partition and offset, or missing. The exit code is then 0 only
+if the event is on Kafka as expected.
+
+Otherwise rows are selected by created_at, and --aggregate-id restricts them to one aggregate. The
+Kafka user needs Read, Describe and DescribeConfigs on the topics. A large audit uses about 250 bytes
+per event in TMPDIR, or several passes if TMPDIR is not writable.
+
+Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
+finish. Events that retention or compaction may have removed, or that an earlier publisher has sent
+without their id, are unverified, and fail the audit only with --strict. Duplicates and ordering do
+not affect the exit code.`,
+		Example: `  walrelay audit
+  walrelay audit --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
+  walrelay audit --aggregate-id 44 --since 72h
+  walrelay audit --since 2h --strict
+  walrelay audit --since '2026-01-31 08:00:00+00' --until '2026-01-31 09:30:00 UTC'
+  walrelay audit --json | jq '.missing, .examples.missing'`,
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			now := time.Now()
+			if until.IsZero() {
+				until.Time = now
+			}
+
+			switch flags := cmd.Flags(); {
+			case flags.Changed("event-id") && eventID == "":
+				return &cli.UsageError{Err: errors.New("--event-id is empty")}
+			case flags.Changed("aggregate-id") && aggregateID == "":
+				return &cli.UsageError{Err: errors.New("--aggregate-id is empty")}
+			case eventID != "" && (flags.Changed("since") || flags.Changed("until") || aggregateID != ""):
+				return &cli.UsageError{Err: errors.New("--event-id cannot be combined with --since, --until or --aggregate-id")}
+			case !since.Before(until.Time):
+				return &cli.UsageError{Err: errors.New("--since must be before --until")}
+			case examples < 0 || examples > 10_000:
+				return &cli.UsageError{Err: errors.New("--examples must be between 0 and 10000")}
+			}
+
+			o := Options{Since: since.Time, Until: until.Time, AggregateID: aggregateID, IgnoreValues: ignoreValues, Examples: examples}
+			if cli.ActsOnFleet(cmd.Context()) {
+				return auditFleet(cmd, o, output)
+			}
+			return runAudit(cmd, o, eventID, output)
+		},
+	}
+
+	since.Time = time.Now().Add(-24 * time.Hour)
+	flags := cmd.Flags()
+	flags.StringVar(&eventID, "event-id", "", "report only where the event with this `id` is")
+	flags.StringVar(&aggregateID, "aggregate-id", "", "audit only the rows of the aggregate with this `id`")
+	flags.Var(&since, "since", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
+	flags.Lookup("since").DefValue = "24h"
+	flags.Var(&until, "until", "rows created before this `time` (default now)")
+	flags.IntVar(&examples, "examples", 10, "number of `events` to list for each kind of finding")
+	flags.BoolVar(&output.strict, "strict", false, "also exit with code 1 if any event is unverified")
+	flags.BoolVar(&ignoreValues, "ignore-values", false, "do not compare values, for payloads that are updated or erased after publishing")
+	flags.BoolVar(&output.json, "json", false, "print one JSON object")
+	flags.SortFlags = false
+	cli.RefuseRepeats(cmd, "event-id", "aggregate-id")
+	return cmd
+}
+
+func runAudit(cmd *cobra.Command, o Options, eventID string, output auditOutput) error {
+	cfg, warnings, err := config.Load(os.Environ())
+	if err != nil {
+		return err
+	}
+
+	o.Line = progress.NewLine(cmd.ErrOrStderr(), printer.IsTerminal(cmd.ErrOrStderr()))
+	o.Log = cli.NewLogger(cfg.Log, o.Line)
+	for _, w := range warnings {
+		o.Log.Warn(w)
+	}
+
+	LimitAuditMemory(1)
+	ctx, stop := cli.StopOnSignals(cmd.Context(), o.Log, func() {})
+	defer stop()
+
+	warning, err := warnOfAuditSettings(ctx, o.Line, o, cfg)
+	if err != nil {
+		return err
+	}
+	if eventID != "" {
+		return auditEvent(ctx, cmd.OutOrStdout(), EventOptions{Options: WithSettings(o, cfg), EventID: eventID}, cfg, output.json)
+	}
+
+	report, err := Run(ctx, WithSettings(o, cfg))
+	if ctx.Err() != nil {
+		return errAuditInterrupted
+	}
+	if err != nil {
+		return err
+	}
+
+	if warning != "" && report.Missing > 0 {
+		report.Cautions = slices.Insert(report.Cautions, 0, warning)
+	}
+
+	if output.json {
+		err = printIndentedJSON(cmd.OutOrStdout(), report)
+	} else {
+		printAudit(cmd.OutOrStdout(), report, cli.Program(cmd.Context()))
+	}
+
+	return errors.Join(err, cli.ExitStatus(output.passes(report)))
+}
+
+func warnOfAuditSettings(ctx context.Context, stderr io.Writer, o Options, cfg config.Config) (string, error) {
+	var unneeded []string
+	if o.IgnoreValues {
+		unneeded = []string{"ROUTER_SCHEMA_REGISTRY_URL"}
+	}
+	return cli.WarnOfOtherSettings(ctx, stderr, cfg, "Correct the settings and repeat the audit before any replay.", unneeded...)
+}
+
+func printIndentedJSON[T any](w io.Writer, value T) error {
+	enc := json.NewEncoder(w)
+	enc.SetEscapeHTML(false)
+	enc.SetIndent("", "  ")
+	return enc.Encode(value)
+}
+
+// LimitAuditMemory tunes the garbage collector for a number of concurrent audits.
+func LimitAuditMemory(audits int64) {
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(audits * auditHeapLimit)
+	}
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(400) // the live heap is small, so let the memory limit pace collection
+	}
+}
+
+// WithSettings adds the relay's settings to the options from the flags.
+func WithSettings(o Options, cfg config.Config) Options {
+	o.Settings = cfg.Setup()
+	o.Kafka = cfg.Kafka
+	return o
+}
+
+func printAudit(w io.Writer, r *Report, program string) {
+	fmt.Fprintf(w, "%s, %s from %s to %s\n\n", r.Table, r.RangeColumn, r.Since.UTC().Format(time.RFC3339), r.Until.UTC().Format(time.RFC3339))
+	line := func(n int64, text string) { fmt.Fprintf(w, "%12d  %s\n", n, text) }
+	finding := func(n int64, name, detail string) {
+		if n > 0 {
+			name = strings.ToUpper(name) + detail
+		}
+		line(n, name)
+	}
+
+	var created, replayed string
+	if r.Missing > 0 {
+		created = fmt.Sprintf(", created from %s to %s", r.OldestMissing.Format(time.RFC3339), r.NewestMissing.Format(time.RFC3339))
+	}
+	if r.Replayed > 0 {
+		replayed = fmt.Sprintf(" (%d of %d extra records are from walrelay replay)", r.Replayed, r.Repeats)
+	}
+
+	finding(r.Unverified, "unverified", ", see the limits below")
+	line(r.Rows, "published")
+	line(r.Found, "on Kafka")
+	finding(r.Missing, "missing", created)
+	finding(r.Mismatched, "mismatched", " in topic, key, value or partition")
+	line(r.Repeated, "duplicated"+replayed)
+	line(r.OutOfOrder, "out of order within their key")
+
+	if n := r.Unpublished - r.Excluded; n > 0 {
+		line(n, "not published: pending, dead-lettered or discarded (see walrelay status)")
+	}
+	if r.Excluded > 0 {
+		line(r.Excluded, excludedText(r.PendingIf))
+	}
+	if r.UnauditedPrefix != "" {
+		fmt.Fprintln(w, "\nThese numbers cover rows only: events written as logical messages cannot be audited.")
+	}
+
+	printExamples(w, "missing", r.Examples.Missing, r.Missing)
+	printExamples(w, "mismatched", r.Examples.Mismatched, r.Mismatched)
+	printExamples(w, "unroutable", r.Examples.Unroutable, r.Unroutable)
+	printExamples(w, "duplicated", r.Examples.Repeated, r.Repeated)
+	printExamples(w, "out of order", r.Examples.OutOfOrder, r.OutOfOrder)
+	printExamples(w, "not published", r.Examples.Unpublished, r.Unpublished)
+
+	if len(r.Examples.Unpublished) > 0 {
+		fmt.Fprintln(w, "\nTo see why an event is not published:", program, "audit --event-id ID")
+	}
+	if len(r.Cautions) > 0 {
+		fmt.Fprintln(w, "\nbefore you republish\n  "+strings.Join(r.Cautions, "\n  "))
+	}
+	if r.Missing > 0 {
+		printRepublishing(w, r, program)
+	}
+	if r.Mismatched > 0 {
+		fmt.Fprintln(w,
+			"\nCheck that ROUTER_* and KAFKA_PARTITIONER match the producer of the mismatched records,\nand that the rows were not updated after they were published.")
+	}
+	printLimits(w, r.Limits)
+}
+
+func excludedText(pendingIf string) string {
+	return "excluded: neither known to be published, nor pending, which requires " + printer.Escape(pendingIf)
+}
+
+func printRepublishing(w io.Writer, r *Report, program string) {
+	const title = "\nTo republish missing events:"
+	switch {
+	case r.Keeps: // replay sends only marked rows
+		fmt.Fprintln(w, title, "after a gap,", program, "slot recover; see docs/advanced/without-marks.md#recovery-with-keep")
+	case r.FirstMissing == "":
+		fmt.Fprintln(w, title, program, "replay --event-id ID,…")
+	default: // with an upper bound, a key could end on an older event
+		filter := "--from-id " + printer.ShellWord(r.FirstMissing)
+		if r.AggregateID != "" {
+			filter += " --aggregate-id " + printer.ShellWord(r.AggregateID)
+		}
+		fmt.Fprintln(w, title, program, "replay", filter, "--dry-run")
+		fmt.Fprintln(w, "Check its counts, then run it without --dry-run. To keep the order, it also resends all later events,\n"+
+			"including those of other topics, and rows that were marked in order to skip them.")
+	}
+}
+
+func printLimits(w io.Writer, limits []string) {
+	fmt.Fprintln(w, "\nlimits")
+	for _, limit := range limits {
+		fmt.Fprintln(w, "  "+limit)
+	}
+}
+
+func printExamples(w io.Writer, title string, all []Example, of int64) {
+	if len(all) == 0 {
+		return
+	}
+
+	fmt.Fprintf(w, "\n%s\n", title)
+	for _, e := range all {
+		fmt.Fprintf(w, "  %s  row %s  key %q  %s", cli.Word(e.EventID), cli.Word(e.RowID), printer.Clip(e.Key, 40), e.Topic)
+		switch {
+		case e.AfterAt != nil:
+			fmt.Fprintf(w, " %d/%d, after %s at offset %d", e.Locations[0].Partition, e.Locations[0].Offset, cli.Word(e.After), e.AfterAt.Offset)
+		case e.Differs != "":
+			fmt.Fprintf(w, ": %s differs at %s %d/%d", e.Differs, e.Locations[0].Topic, e.Locations[0].Partition, e.Locations[0].Offset)
+		case e.Times > 0:
+			fmt.Fprintf(w, "  %d times:", e.Times)
+			for _, p := range e.Locations {
+				fmt.Fprintf(w, " %d/%d", p.Partition, p.Offset)
+			}
+		default:
+			fmt.Fprintf(w, "  %s", e.At.Format(time.RFC3339))
+		}
+
+		fmt.Fprintln(w)
+	}
+
+	if more := of - int64(len(all)); more > 0 {
+		fmt.Fprintf(w, "  and %d more\n", more)
+	}
+}

@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/config"
+	"walrelay/postgres/setup"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+	"walrelay/sink"
+	"walrelay/sink/clusterid"
+	"walrelay/sink/kafkameta"
+	"walrelay/sink/seeds"
+)
+
+// adviceTimeout limits the wait for Kafka if the answer serves only a message.
+const adviceTimeout = 3 * time.Second
+
+// TopicVariables only choose a row's topic.
+var TopicVariables = []string{"ROUTER_TOPIC", "ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME"}
+
+// WarnOfOtherSettings compares a command's settings with those of the last leader, and returns the warning that it has
+// written, or "". It ignores a variable that the command does not need, unless the operator has set it.
+//
+// It fails only if the database does not respond, for which the command would wait again. The command reports other errors itself.
+func WarnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Config, advice string, unneeded ...string) (string, error) {
+	outbox, _, err := setup.Routed(cfg.Setup().ForReading())
+	if err != nil {
+		return "", nil
+	}
+
+	var leaders []state.Settings
+	var info table.Info
+	err = outbox.WithConn(ctx, func(conn *pgx.Conn, described table.Info) (err error) {
+		info = described
+		leaders, err = state.For(outbox).ReadAllSettings(ctx, conn, info)
+		return err
+	})
+	if pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded) {
+		return "", err
+	}
+
+	var cluster string
+	if slices.ContainsFunc(leaders, func(s state.Settings) bool { return s.Routing.Cluster != "" }) {
+		cluster = clusterid.Of(FetchMetadata(ctx, cfg.Kafka))
+	}
+
+	for _, last := range leaders {
+		differences := slices.DeleteFunc(state.For(outbox).Compare(last, info, cluster), func(d state.Difference) bool {
+			return slices.Contains(unneeded, d.Variable) && os.Getenv(d.Variable) == ""
+		})
+		if len(differences) > 0 {
+			warning := printer.Escape(fmt.Sprintf("this command has other settings than the last relay of table %s: %s. %s", outbox.Table, differences, advice))
+			fmt.Fprintln(stderr, "warning:", warning)
+			return warning, nil
+		}
+	}
+	return "", nil
+}
+
+// FetchMetadata describes the cluster and some topics, without creating them. It returns nil unless Kafka responds promptly.
+func FetchMetadata(ctx context.Context, kafka sink.Config, topics ...string) *kmsg.MetadataResponse {
+	opts, err := kafka.Connect(slog.New(slog.DiscardHandler))
+	if err != nil || len(kafka.Brokers) == 0 { // without addresses, the client would try localhost
+		return nil
+	}
+
+	opts = append(opts, kgo.SeedBrokers(kafka.Brokers...), kgo.ClientID(kafka.ClientID), kgo.DisableClientMetrics())
+	client, err := seeds.NewClient(opts, kgo.RequestRetries(len(kafka.Brokers)))
+	if err != nil {
+		return nil
+	}
+	defer client.Close()
+
+	ctx, done := context.WithTimeout(ctx, adviceTimeout)
+	defer done()
+	resp, _ := kafkameta.Request(topics...).RequestWith(ctx, client) // nil after an error
+	return resp
+}

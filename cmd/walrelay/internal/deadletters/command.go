@@ -1,0 +1,308 @@
+package deadletters
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/progress"
+	"walrelay/config"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/setup"
+	"walrelay/relay"
+)
+
+const (
+	listLimit = 50               // default for text output
+	relayWait = 30 * time.Second // the relay checks for requests at least every 5 s
+)
+
+func Command() *cobra.Command {
+	return cli.CommandGroup(&cobra.Command{
+		Use:         "dead-letter",
+		Short:       "List, show, retry or discard rows that could not be published",
+		Annotations: cli.ActsOn(cli.OneTable),
+		Long: `A row that cannot be published is stored in the dead-letter table (<outbox>_dead_letter) with its
+error. Later rows with the same key and topic are blocked and stored there too, to keep their order.
+Other keys are unaffected.
+
+  1. Run "walrelay dead-letter list" to see the rows and their errors.
+  2. Fix the cause: create the topic, raise a limit, or edit the row, for example
+       update outbox_dead_letter set topic = null where event_id = '…'
+  3. Run "walrelay dead-letter retry" to publish the row and the rows that it blocks.
+
+retry and discard store a request, which the leader or the next relay to start applies. Run them
+with the relay's environment (DATABASE_URL, OUTBOX_*, RELAY_*). The relay's role has the required
+privileges, and no Kafka connection is needed.
+
+Each row has a reason: poison (cannot be published), behind (blocked by a poison row) or paused (its
+topic is paused). Filters can be repeated: values of one flag are ORed, different flags are ANDed.`,
+		Example: `  walrelay dead-letter list --since 2h
+  walrelay dead-letter show 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
+  walrelay dead-letter retry --topic shop.order.created
+  walrelay dead-letter discard --key 42 --dry-run`,
+	}, deadLetterListCommand(), deadLetterShowCommand(), deadLetterRetryCommand(), deadLetterDiscardCommand())
+}
+
+func deadLetterListCommand() *cobra.Command {
+	var f deadLetterFlags
+	cmd := &cobra.Command{
+		Use:         "list",
+		Short:       "List dead-lettered rows, oldest first",
+		Annotations: cli.ActsOn(cli.AllTables),
+		Long:        `Lists the dead-lettered rows, oldest first.`,
+		Args:        cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if f.json && !cmd.Flags().Changed("limit") {
+				f.filter.Limit = 0
+			}
+			if cli.ActsOnFleet(cmd.Context()) {
+				return f.listFleet(cmd)
+			}
+
+			return f.withTable(cmd, func(ctx context.Context, admin *deadletter.Admin, _ config.Config) error {
+				l, err := f.list(ctx, admin)
+				if err != nil {
+					return err
+				}
+				return f.printList(ctx, cmd.OutOrStdout(), admin, l, cli.Program(ctx), "")
+			})
+		},
+	}
+
+	f.add(cmd, listLimit, "list the first `n` rows; 0 lists all, the default with --json")
+	return cmd
+}
+
+type deadLetterList struct {
+	letters deadletter.Numbers
+	summary deadletter.Summary // of all matching rows; zero with --json
+}
+
+func (f *deadLetterFlags) list(ctx context.Context, admin *deadletter.Admin) (l deadLetterList, err error) {
+	selected, err := admin.Select(ctx, f.filter)
+	if err != nil {
+		return l, err
+	}
+
+	l.letters = selected.Numbers
+	if !f.json && selected.Len() > 0 {
+		l.summary, err = admin.Summarize(ctx, f.filter)
+	}
+	return l, err
+}
+
+// printList streams the rows of a list. pipeline is empty unless the command lists several tables.
+func (f *deadLetterFlags) printList(ctx context.Context, w io.Writer, admin *deadletter.Admin, l deadLetterList, program, pipeline string) error {
+	chunks := admin.Entries(ctx, l.letters)
+	if !f.json {
+		return DeadLetters(w, program, chunks, l.summary, f.filter.Empty(), time.Now())
+	}
+
+	type line struct {
+		Pipeline string `json:"pipeline,omitempty"`
+		*deadletter.Entry
+	}
+	for entries, err := range chunks {
+		if err != nil {
+			return err
+		}
+
+		lines := make([]line, len(entries))
+		for i := range entries {
+			lines[i] = line{pipeline, &entries[i]}
+		}
+
+		if err := printer.JSON(w, lines); err != nil {
+			return err
+		}
+	}
+
+	return nil
+}
+
+func deadLetterShowCommand() *cobra.Command {
+	var f deadLetterFlags
+	cmd := &cobra.Command{
+		Use:   "show <event id>",
+		Short: "Show a row with its payload and suggested next steps",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) != 1 {
+				return &cli.UsageError{Err: fmt.Errorf("specify one row by its event id, as shown by walrelay dead-letter list\nsee: %s --help", cmd.CommandPath())}
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			f.filter.EventIDs = args
+			return f.withTable(cmd, func(ctx context.Context, admin *deadletter.Admin, _ config.Config) error {
+				deadLetters, err := admin.List(ctx, f.filter)
+				if err != nil {
+					return err
+				}
+				if len(deadLetters) == 0 {
+					return fmt.Errorf("event %s is not in the dead-letter table: it was published, discarded or never dead-lettered", args[0])
+				}
+
+				for _, l := range deadLetters { // event ids need not be unique
+					if err := ShowDeadLetter(ctx, cmd.OutOrStdout(), cli.Program(ctx), admin, l, f.json); err != nil {
+						return err
+					}
+				}
+				return nil
+			})
+		},
+	}
+
+	cmd.Flags().BoolVar(&f.json, "json", false, "print a JSON object, with the row's columns as text")
+	return cmd
+}
+
+func deadLetterRetryCommand() *cobra.Command {
+	var f deadLetterFlags
+	cmd := &cobra.Command{
+		Use:   "retry",
+		Short: "Publish dead-lettered rows and the rows that they block, in order",
+		Long: `Requests a new attempt for all poison rows, or those that match the filters. Rows are routed again,
+so fix the row or the configuration first. Blocked rows follow in order and need no request.
+
+The command waits and prints each outcome: published, held (still dead-lettered) or asked (request
+pending). The exit code is 1 if a selected row remains. Without --wait, it waits for as long as the
+relay makes progress.`,
+		Example: `  walrelay dead-letter retry --dry-run
+  walrelay dead-letter retry
+  walrelay dead-letter retry --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
+  walrelay dead-letter retry --code topic --since 2h`,
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return f.submit(cmd, deadletter.Retry) },
+	}
+
+	f.add(cmd, 0, "select only the first `n` rows; 0 selects all")
+	f.addRequestFlags(cmd)
+	return cmd
+}
+
+func deadLetterDiscardCommand() *cobra.Command {
+	var f deadLetterFlags
+	cmd := &cobra.Command{
+		Use:   "discard",
+		Short: "Delete dead-lettered rows without publishing them",
+		Long: `Requests deletion of rows from the dead-letter table and the outbox. They are never published. If the
+relay lacks DELETE on the outbox, it sets their published_at to 1970-01-01 instead.
+
+Rows blocked by a discarded row are then published, unless they also match the filter. Note that
+--key matches the blocked rows too. A filter is required, as is confirmation or --yes.
+Without --wait, the command waits for as long as the relay makes progress.`,
+		Example: `  walrelay dead-letter discard --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
+  walrelay dead-letter discard --key 42 --yes`,
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			f.applyTimes()
+			if f.filter.Empty() {
+				return &cli.UsageError{Err: fmt.Errorf("specify which rows to discard, for example with --event-id or --key\nsee: %s --help", cmd.CommandPath())}
+			}
+			return f.submit(cmd, deadletter.Discard)
+		},
+	}
+
+	f.add(cmd, 0, "select only the first `n` rows; 0 selects all")
+	f.addRequestFlags(cmd)
+	cmd.Flags().BoolVar(&f.yes, "yes", false, "do not ask for confirmation")
+	return cmd
+}
+
+// deadLetterFlags are shared by the dead-letter, pause and resume commands.
+type deadLetterFlags struct {
+	watch *requestWatch // nil unless the command stores a request
+
+	filter       deadletter.Filter
+	since, until cli.TimeFlag
+	json         bool
+	dryRun, yes  bool
+	wait         time.Duration
+	defaultWait  bool           // --wait is not set
+	line         *progress.Line // shows the progress
+}
+
+func (f *deadLetterFlags) add(cmd *cobra.Command, limit int, limitUsage string) {
+	flags := cmd.Flags()
+	flags.StringArrayVar(&f.filter.EventIDs, "event-id", nil, "rows with this event `id`; repeatable")
+	flags.StringArrayVar(&f.filter.Keys, "key", nil, "rows with this record `key`")
+	flags.StringArrayVar(&f.filter.AggregateTypes, "aggregate-type", nil, "rows with this aggregate `type`, as stored in the table")
+	flags.StringArrayVar(&f.filter.EventTypes, "event-type", nil, "rows with this event `type`, as stored in the table")
+	flags.StringArrayVar(&f.filter.Topics, "topic", nil, "rows routed to this `topic`")
+	flags.StringArrayVar(&f.filter.Reasons, "reason", nil, "rows with this `reason`: poison, behind or paused")
+	flags.StringArrayVar(&f.filter.Codes, "code", nil, "rows with this `code`, such as too_large, unroutable or topic")
+	flags.Var(&f.since, "since", "earliest dead-letter `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
+	flags.Var(&f.until, "until", "rows dead-lettered before this `time`")
+	flags.IntVar(&f.filter.Limit, "limit", limit, limitUsage)
+	flags.BoolVar(&f.json, "json", false, "print one JSON object per line")
+}
+
+func (f *deadLetterFlags) addRequestFlags(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "only count the matching rows, by reason and topic")
+	cmd.Flags().DurationVar(&f.wait, "wait", relayWait, "how long to wait for the relay's answer; 0s does not wait")
+}
+
+// applyTimes copies --since and --until into the filter.
+func (f *deadLetterFlags) applyTimes() { f.filter.Since, f.filter.Until = f.since.Time, f.until.Time }
+
+func (f *deadLetterFlags) check() error {
+	for _, reason := range f.filter.Reasons {
+		if reason != "poison" && reason != "behind" && reason != "paused" {
+			return &cli.UsageError{Err: fmt.Errorf("--reason: %q is unknown: use poison, behind or paused", reason)}
+		}
+	}
+
+	if f.filter.Limit < 0 || f.wait < 0 {
+		return &cli.UsageError{Err: errors.New("--limit and --wait must not be negative")}
+	}
+	return nil
+}
+
+// withTable validates the flags, opens the configured dead-letter table and calls do.
+func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context, *deadletter.Admin, config.Config) error) error {
+	f.applyTimes()
+	f.defaultWait = !cmd.Flags().Changed("wait")
+	if err := f.check(); err != nil {
+		return err
+	}
+
+	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
+	if err != nil {
+		return err
+	}
+
+	f.line = progress.NewLine(cmd.ErrOrStderr(), printer.IsTerminal(cmd.ErrOrStderr()))
+	defer f.line.Clear()
+
+	return f.withAdmin(cmd.Context(), cfg, func(admin *deadletter.Admin) error { return do(cmd.Context(), admin, cfg) })
+}
+
+// withAdmin opens the dead-letter table of one outbox and calls do. It is safe for concurrent use.
+func (f *deadLetterFlags) withAdmin(ctx context.Context, cfg config.Config, do func(*deadletter.Admin) error) (err error) {
+	o, err := setup.Outbox(cfg.Setup())
+	if err != nil {
+		return err
+	}
+
+	admin, err := deadletter.Open(ctx, *o, cfg.Relay.PoisonScope == relay.KeyScope)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, admin.Close(ctx)) }()
+
+	if err := admin.CheckIDs(ctx, f.filter.EventIDs); errors.Is(err, deadletter.ErrInvalidID) {
+		return &cli.UsageError{Err: err}
+	} else if err != nil {
+		return err
+	}
+
+	return do(admin)
+}

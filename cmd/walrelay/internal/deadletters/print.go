@@ -1,0 +1,407 @@
+package deadletters
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"iter"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+	"unicode/utf8"
+
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
+	"walrelay/sink"
+)
+
+const (
+	MinuteLayout = "2006-01-02 15:04"
+	secondLayout = "2006-01-02 15:04:05"
+)
+
+// Printing a payload that is too large for Kafka would scroll the error off the screen.
+const (
+	oversizedValue   = 1000 // bytes from which a value of such a row is shortened
+	oversizedPreview = 72   // characters that remain
+)
+
+// NoRowsMessage describes an empty result. all is true if no filter was given.
+func NoRowsMessage(all bool) string {
+	if all {
+		return "the dead-letter table is empty"
+	}
+	return "no dead-lettered row matches"
+}
+
+// DeadLetters prints one line per row. A poison row is followed by its full error, unless that
+// repeats the previous one.
+func DeadLetters(w io.Writer, program string, chunks iter.Seq2[[]deadletter.Entry, error], sum deadletter.Summary, all bool, now time.Time) error {
+	if sum.Rows == 0 || sum.Oldest == nil {
+		_, err := fmt.Fprintln(w, NoRowsMessage(all))
+		return err
+	}
+
+	var table deadLetterTable
+	for entries, err := range chunks {
+		if err != nil {
+			return err
+		}
+		if err := table.print(w, entries); err != nil {
+			return err
+		}
+	}
+
+	fmt.Fprintf(w, "\n%s of %s, the oldest since %s UTC (%s)\n",
+		printer.Count(sum.Rows, "row"), printer.Count(sum.Keys, "key"), sum.Oldest.UTC().Format(MinuteLayout), printer.Ago(*sum.Oldest, now))
+	if table.rows < sum.Rows {
+		fmt.Fprintf(w, "These are the first %d; --limit 0 lists all.\n", table.rows)
+	}
+
+	hint := "Details: " + program + " dead-letter show <event id>."
+	if table.hasPoison {
+		hint += " After fixing the cause: " + program + " dead-letter retry"
+	}
+
+	_, err := fmt.Fprintln(w, hint)
+	return err
+}
+
+// deadLetterTable prints a list in chunks. A later chunk can only widen the columns.
+type deadLetterTable struct {
+	widths    [6]int // of all columns but the last
+	rows      int
+	hasPoison bool
+	lastError string
+}
+
+type deadLetterCells [7]string
+
+func (t *deadLetterTable) print(w io.Writer, entries []deadletter.Entry) error {
+	header := deadLetterCells{"SINCE (UTC)", "KEY", "REASON", "CODE", "TOPIC", "TRIES", "EVENT ID"}
+	t.widen(header)
+	lines := make([]deadLetterCells, len(entries))
+	for i, l := range entries {
+		lines[i] = deadLetterCells{l.CreatedAt.UTC().Format(MinuteLayout), printer.Clip(keyOf(l), 16),
+			printer.Escape(string(l.Reason)), printer.Escape(printer.Dash(l.Code)), printer.Clip(printer.Dash(l.Topic), 32), printer.Dash(attempts(l)), printer.Escape(l.EventID)}
+		t.widen(lines[i])
+	}
+
+	var text strings.Builder
+	for i, l := range entries {
+		if t.rows == 0 {
+			t.writeLine(&text, header)
+		}
+
+		t.writeLine(&text, lines[i])
+		t.rows++
+		if l.Reason != settle.Poison {
+			continue
+		}
+
+		t.hasPoison = true
+		if l.Error != "" && l.Error != t.lastError {
+			t.lastError = l.Error
+			fmt.Fprintf(&text, "  %s\n", printer.Fold(w, printer.Escape(strings.Join(strings.Fields(l.Error), " ")), 2, 2))
+		}
+	}
+
+	_, err := io.WriteString(w, text.String())
+	return err
+}
+
+func (t *deadLetterTable) widen(cells deadLetterCells) {
+	for i := range t.widths {
+		t.widths[i] = max(t.widths[i], utf8.RuneCountInString(cells[i]))
+	}
+}
+
+func (t *deadLetterTable) writeLine(text *strings.Builder, cells deadLetterCells) {
+	for i, width := range t.widths {
+		fmt.Fprintf(text, "%-*s  ", width, cells[i])
+	}
+	fmt.Fprintln(text, cells[len(t.widths)])
+}
+
+// ShowDeadLetter prints one row with all its columns.
+func ShowDeadLetter(ctx context.Context, w io.Writer, program string, admin *deadletter.Admin, l deadletter.Entry, asJSON bool) error {
+	fields, err := admin.Row(ctx, l.Sequence)
+	if err != nil {
+		return err
+	}
+
+	if asJSON {
+		row := make(map[string]*string, len(fields))
+		for _, f := range fields {
+			row[f.Name] = f.Value
+		}
+		return printer.JSON(w, []any{struct {
+			deadletter.Entry
+			Columns map[string]*string `json:"columns"`
+		}{l, row}})
+	}
+
+	blocked, err := admin.CountBlockedBy(ctx, l)
+	if err != nil {
+		return err
+	}
+
+	original, err := admin.OutboxRow(ctx, l.Sequence)
+	if err != nil {
+		return err
+	}
+
+	missing, err := admin.MissingValues(ctx, l.Sequence)
+	if err != nil {
+		return err
+	}
+
+	// The copy was made before the outbox row was marked, so its NULL would mislead.
+	fields = slices.DeleteFunc(fields, func(f deadletter.Field) bool { return f.Name == admin.PublishedAtColumn() && f.Value == nil })
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	line := func(name, value string) {
+		if value != "" {
+			fmt.Fprintf(table, "%s\t%s\n", name, printer.Escape(value))
+		}
+	}
+	line("dead-lettered", fmt.Sprintf("since %s UTC (%s)", l.CreatedAt.UTC().Format(secondLayout), printer.Ago(l.CreatedAt, time.Now())))
+	line("reason", strings.TrimSpace(string(l.Reason)+" "+l.Code))
+	line("error", l.Error)
+
+	if l.Reason == settle.Poison {
+		line("tried", fmt.Sprintf("%s, last %s UTC", printer.Count(l.Attempts, "time"), l.TriedAt.UTC().Format(secondLayout)))
+	}
+
+	line("topic", l.Topic)
+	line("key", keyOf(l))
+	line("position", l.Position)
+	line("request", l.Request)
+
+	if blocked > 0 {
+		line("blocks", printer.Count(blocked, "row"))
+	}
+
+	if err := table.Flush(); err != nil {
+		return err
+	}
+
+	fmt.Fprintln(w, "\ncolumns:")
+	var long []deadletter.Field // printed after the table
+	for _, f := range fields {
+		f.Name = printer.Escape(f.Name)
+		switch {
+		case f.Value == nil:
+			fmt.Fprintf(table, "  %s\tNULL\n", f.Name)
+		case len(*f.Value) > 100 || strings.ContainsAny(*f.Value, "\n\t"):
+			long = append(long, f)
+		default:
+			fmt.Fprintf(table, "  %s\t%s\n", f.Name, *f.Value)
+		}
+	}
+
+	if err := table.Flush(); err != nil {
+		return err
+	}
+
+	for _, f := range long {
+		value := *f.Value
+		if l.Code == string(sink.TooLarge) && len(value) > oversizedValue {
+			value = fmt.Sprintf("%.*s…\n(--json prints the whole value)", oversizedPreview, value)
+		}
+		// Indent the value, so that none of its lines can be mistaken for the command's own output.
+		fmt.Fprintf(w, "  %s (%d bytes):\n    %s\n", f.Name, len(*f.Value), strings.ReplaceAll(value, "\n", "\n    "))
+	}
+
+	advice := deadLetterAdvice(program, admin, l, fields, original)
+	if len(missing) > 0 {
+		advice = missingValuesAdvice(program, l, missing)
+	}
+
+	_, err = fmt.Fprintf(w, "\n%s\n", advice)
+	return err
+}
+
+// missingValuesAdvice suggests the statements that complete a dead letter that predates a column.
+func missingValuesAdvice(program string, l deadletter.Entry, missing []deadletter.MissingValue) string {
+	var steps strings.Builder
+	for _, value := range missing {
+		fmt.Fprintf(&steps, "  supply the %s, which is missing from column %q, with one of these statements\n", value.Name, value.Column)
+		for _, repair := range value.Repairs {
+			fmt.Fprintf(&steps, "  if %s:%s", repair.Condition, postgres.ShowSQL("%s", repair.SQL))
+		}
+	}
+
+	if waiting := waitingAdvice(program, l); waiting != "" {
+		return "Next steps:\n" + steps.String() + waiting
+	}
+	return nextSteps(program, l, strings.TrimSpace(steps.String()))
+}
+
+// editedTable names the dead-letter table and its columns in suggested statements.
+type editedTable interface {
+	Table() string
+	EventIDColumn() string
+	TopicColumn() string
+}
+
+// waitingAdvice returns the advice for a row that is blocked or paused, or "".
+func waitingAdvice(program string, l deadletter.Entry) string {
+	switch {
+	case l.BlockedBy != "":
+		return "It is blocked by an earlier row that has the same key and topic, or may have them. See: " + program + " dead-letter show " + printer.ShellWord(l.BlockedBy)
+	case l.Reason == settle.Paused:
+		return "To publish it: " + program + " resume --topic " + printer.ShellWord(l.Topic)
+	}
+	return ""
+}
+
+// deadLetterAdvice suggests the commands that resolve the row. original is nil if the outbox no longer has it.
+func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fields []deadletter.Field, original *deadletter.OutboxRow) string {
+	if waiting := waitingAdvice(program, l); waiting != "" {
+		return waiting
+	}
+
+	column, value := suggestedEdit(table, l, fields)
+	where := "in the dead-letter table"
+	edits := postgres.ShowSQL("update %s set %s = %s where %s = %s",
+		table.Table(), shownColumn(column), value, table.EventIDColumn(), postgres.ShowLiteral(l.EventID))
+	if edit := outboxEdit(original, column, value); edit != "" {
+		where = "in the dead-letter table, and in the outbox for later replays and audits"
+		edits = strings.TrimSuffix(edits, "\n") + edit
+	}
+
+	steps := "fix the cause of the error; if the row itself is wrong, edit it " + where
+	if l.Code == string(sink.TooLarge) {
+		topic := "<topic>"
+		if l.Topic != "" {
+			topic = printer.ShellWord(l.Topic)
+		}
+		steps = `raise KAFKA_MAX_MESSAGE_BYTES and restart the relay, and raise the topic's limit to match
+    kafka-configs.sh --bootstrap-server "$KAFKA_BROKERS" --alter --entity-type topics --entity-name ` + topic + ` --add-config max.message.bytes=<bytes>
+  or make the event smaller ` + where
+	}
+
+	return nextSteps(program, l, steps+strings.TrimSuffix(edits, "\n"))
+}
+
+// nextSteps lists a fix, and the commands that resolve the row afterwards.
+func nextSteps(program string, l deadletter.Entry, fix string) string {
+	return fmt.Sprintf(`Next steps:
+  %s
+  publish it and the rows that it blocks: %s dead-letter retry --event-id %s
+  or discard it: %s dead-letter discard --event-id %s`,
+		fix, program, printer.ShellWord(l.EventID), program, printer.ShellWord(l.EventID))
+}
+
+// Placeholders for a column that only the operator can choose.
+const (
+	anyColumn = "<column>"
+	keyColumn = "<the column that holds the key>"
+)
+
+func isPlaceholder(column string) bool { return column == anyColumn || column == keyColumn }
+
+func shownColumn(name string) string {
+	if isPlaceholder(name) {
+		return name
+	}
+	return postgres.Ident(name)
+}
+
+// outboxEdit returns the statement that repeats an edit in the outbox, or "" if that lacks the row or the column.
+func outboxEdit(row *deadletter.OutboxRow, column, value string) string {
+	if row == nil {
+		return ""
+	}
+	if !isPlaceholder(column) {
+		column = row.Columns[column]
+	}
+	if column == "" {
+		return ""
+	}
+
+	var equal []string
+	for _, key := range row.Key {
+		equal = append(equal, postgres.Ident(key.Name)+" = "+postgres.ShowLiteral(*key.Value))
+	}
+
+	return postgres.ShowSQL("update %s set %s = %s where %s", row.Table, shownColumn(column), value, strings.Join(equal, " and "))
+}
+
+// suggestedEdit returns the column and the SQL value that are most likely to fix the row.
+func suggestedEdit(table editedTable, l deadletter.Entry, fields []deadletter.Field) (column, value string) {
+	fields = slices.DeleteFunc(slices.Clone(fields), func(f deadletter.Field) bool { return f.Value == nil })
+	hasTopic := slices.ContainsFunc(fields, func(f deadletter.Field) bool { return f.Name == table.TopicColumn() })
+	switch {
+	case l.KeyUnknown:
+		return keyColumn, "'<a valid value of acceptable size>'"
+	case l.Code == string(sink.TooLarge) && len(fields) > 0:
+		largest := slices.MaxFunc(fields, func(a, b deadletter.Field) int { return cmp.Compare(len(*a.Value), len(*b.Value)) })
+		return largest.Name, "'<a smaller value>'"
+	case hasTopic && slices.Contains([]string{"unroutable", "invalid_topic", "topic"}, l.Code):
+		return table.TopicColumn(), "null"
+	}
+	return anyColumn, "'<the correct value>'"
+}
+
+// Groups prints what a request would cover. groups has the largest first.
+func Groups(w io.Writer, request string, groups []deadletter.Group, blocked int) error {
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(table, "TO %s\tREASON\tTOPIC\n", strings.ToUpper(request))
+	listed := min(len(groups), maxResultLines)
+	for _, g := range slices.Concat(groups[:listed], mergeByReason(groups[listed:])) {
+		fmt.Fprintf(table, "%d\t%s\t%s\n", g.Rows, printer.Escape(string(g.Reason)), printer.Escape(printer.Dash(g.Topic)))
+	}
+
+	if err := table.Flush(); err != nil {
+		return err
+	}
+
+	if listed < len(groups) {
+		fmt.Fprintln(w, "Add --dry-run --json to list every topic.")
+	}
+	if blocked > 0 {
+		fmt.Fprintf(w, "%s blocked by them would be published afterwards.\n", printer.Count(blocked, "row"))
+	}
+
+	return nil
+}
+
+// mergeByReason returns one group for each reason, with the number of its topics in place of a name.
+func mergeByReason(groups []deadletter.Group) (merged []deadletter.Group) {
+	rows := make(map[settle.DeadLetterReason]int)
+	topics := make(map[settle.DeadLetterReason]int)
+	for _, g := range groups {
+		rows[g.Reason] += g.Rows
+		topics[g.Reason]++
+	}
+
+	for _, reason := range slices.Sorted(maps.Keys(rows)) {
+		merged = append(merged, deadletter.Group{Reason: reason, Topic: "(" + printer.Count(topics[reason], "more topic") + ")", Rows: rows[reason]})
+	}
+	return merged
+}
+
+// attempts formats the number of publish attempts. Blocked and paused rows have none.
+func attempts(l deadletter.Entry) string {
+	if l.Reason != settle.Poison {
+		return ""
+	}
+	return strconv.Itoa(l.Attempts)
+}
+
+func keyOf(l deadletter.Entry) string {
+	if l.KeyUnknown {
+		return "(unknown)"
+	}
+	if l.Key == nil {
+		return "-"
+	}
+	return *l.Key
+}

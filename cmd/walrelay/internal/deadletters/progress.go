@@ -1,0 +1,32 @@
+package deadletters
+
+import (
+	"fmt"
+	"time"
+
+	"walrelay/cmd/walrelay/internal/printer"
+)
+
+// Progress describes how far a step has got. It measures the rate from the first finished rows, because the relay
+// restarts its session before it begins.
+type Progress struct {
+	What string
+
+	firstAt   time.Time
+	firstDone int
+}
+
+// Text returns the progress line.
+func (p *Progress) Text(done, total int, now time.Time) string {
+	text := fmt.Sprintf("%s: %d of %s", p.What, done, printer.Count(total, "row"))
+	if p.firstDone == 0 {
+		p.firstAt = now
+		p.firstDone = done
+	}
+	if done <= p.firstDone {
+		return text
+	}
+
+	left := now.Sub(p.firstAt) / time.Duration(done-p.firstDone) * time.Duration(total-done)
+	return fmt.Sprintf("%s, about %v left", text, max(time.Second, left.Round(time.Second)))
+}

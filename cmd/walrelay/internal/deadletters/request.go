@@ -1,0 +1,180 @@
+package deadletters
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/config"
+	"walrelay/postgres/deadletter"
+	"walrelay/relay"
+)
+
+// submit stores a retry or discard request and reports its outcome.
+func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
+	defer f.watchRequest(cmd)()
+
+	return f.withTable(cmd, func(ctx context.Context, admin *deadletter.Admin, cfg config.Config) error {
+		if cfg.Relay.OnPoison == relay.Halt {
+			return &cli.UsageError{
+				errors.New("a relay with RELAY_ON_POISON=halt ignores the dead-letter table: run it with RELAY_ON_POISON=dead-letter until the table is empty"),
+			}
+		}
+
+		if !cfg.Relay.UsesDeadLetters() {
+			return &cli.UsageError{Err: errors.New("a relay with RELAY_AFTER_PUBLISH=keep ignores the dead-letter table: run it with RELAY_KEEP_DEAD_LETTERS=true")}
+		}
+
+		selected, err := admin.Select(ctx, f.filter)
+		if err != nil {
+			return err
+		}
+
+		blocked, err := admin.BlockedBy(ctx, selected)
+		if err != nil {
+			return err
+		}
+
+		out := cmd.OutOrStdout()
+		switch {
+		case f.dryRun && f.json:
+			return printer.JSON(out, selected.Groups())
+		case f.dryRun && selected.Len() > 0:
+			return Groups(out, request, selected.Groups(), blocked.Len())
+		case selected.Len() == 0:
+			if !f.json {
+				fmt.Fprintln(out, NoRowsMessage(f.filter.Empty()))
+			}
+			return nil
+		case request == deadletter.Discard && !f.yes:
+			if err := confirm(cmd, selected, blocked.Len()); err != nil {
+				return err
+			}
+		}
+		return f.request(ctx, out, admin, request, selected, blocked)
+	})
+}
+
+// request stores a confirmed request, waits for the relay and prints the outcome.
+func (f *deadLetterFlags) request(ctx context.Context, out io.Writer, admin *deadletter.Admin, request string,
+	selected deadletter.Selection, blocked deadletter.Numbers) error {
+	pause, err := admin.Pause(ctx)
+	if err != nil {
+		return err
+	}
+
+	result := RequestResult{
+		Program:  cli.Program(ctx),
+		Request:  request,
+		Paused:   pause.Topics,
+		Selected: Rows{Count: selected.Len(), Changes: admin.Remaining(ctx, selected.Numbers)},
+		Blocked:  Rows{Count: blocked.Len(), Changes: admin.Remaining(ctx, blocked)},
+	}
+	if result.ListsEveryRow(f.json) {
+		result.Selected.Changes, err = admin.Watch(ctx, selected.Numbers)
+		if err != nil {
+			return err
+		}
+	}
+
+	effective := true
+	if request == deadletter.Retry {
+		effective, err = admin.Retryable(ctx, selected, pause)
+		if err != nil {
+			return err
+		}
+	}
+
+	var unanswered error
+	if effective {
+		write := func(ctx context.Context) error {
+			return admin.Request(ctx, request, selected, f.progress("storing the request"))
+		}
+		if err := f.watch.store(write); err != nil {
+			return err
+		}
+
+		f.line.Clear()
+		if f.wait == 0 {
+			return result.PrintSubmitted(out, f.json)
+		}
+
+		unanswered = f.await(ctx, admin, selected.Numbers, blocked)
+		if unanswered != nil && !deadletter.IsUnanswered(unanswered) {
+			return unanswered
+		}
+	}
+
+	remaining, err := result.Print(out, f.json)
+	return errors.Join(err, result.Err(remaining, unanswered))
+}
+
+// progress returns a function that shows the progress of a step on a terminal.
+func (f *deadLetterFlags) progress(what string) deadletter.Progress {
+	p := Progress{What: what}
+	return func(done, total int) { f.line.Set(p.Text(done, total, time.Now()), false) }
+}
+
+// waitLimit returns --wait. Its default grows with the dead letters, which the relay reads before it applies a request.
+func (f *deadLetterFlags) waitLimit(ctx context.Context, admin *deadletter.Admin) (time.Duration, error) {
+	if !f.defaultWait {
+		return f.wait, nil
+	}
+	allowance, err := admin.StartAllowance(ctx)
+	return f.wait + allowance, err
+}
+
+// await waits until the relay has processed the dead letters.
+func (f *deadLetterFlags) await(ctx context.Context, admin *deadletter.Admin, lists ...deadletter.Numbers) error {
+	limit, err := f.waitLimit(ctx, admin)
+	if err != nil {
+		return err
+	}
+	defer f.line.Clear()
+	return admin.Await(ctx, deadletter.Wait{Limit: limit, Renewed: f.defaultWait, Progress: f.progress("waiting for the relay")}, lists...)
+}
+
+// confirm prompts before a discard. It fails if standard input is not interactive.
+func confirm(cmd *cobra.Command, selected deadletter.Selection, blocked int) error {
+	unconfirmed := &cli.UsageError{
+		fmt.Errorf("%s would be discarded and never published: add --yes to confirm, or --dry-run to preview", printer.Count(selected.Len(), "row")),
+	}
+	in, ok := cmd.InOrStdin().(*os.File)
+	if !ok {
+		return unconfirmed
+	}
+
+	if info, err := in.Stat(); err != nil || info.Mode()&os.ModeCharDevice == 0 {
+		return unconfirmed
+	}
+
+	out := cmd.ErrOrStderr()
+	if err := Groups(out, deadletter.Discard, selected.Groups(), blocked); err != nil {
+		return err
+	}
+
+	fmt.Fprintf(out, "\nThey will never be published. Type %d to discard %s: ", selected.Len(), printer.Count(selected.Len(), "row"))
+	line, err := bufio.NewReader(in).ReadString('\n')
+	switch {
+	case errors.Is(err, io.EOF):
+		// Input from /dev/null is not interactive, although it is a character device.
+		fmt.Fprintln(out)
+		return unconfirmed
+	case err != nil:
+		return err
+	case strings.TrimSpace(line) != strconv.Itoa(selected.Len()):
+		return errors.New("nothing was discarded")
+	}
+
+	return nil
+}

@@ -1,0 +1,87 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/status"
+	"walrelay/config"
+)
+
+func Command() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:         "doctor",
+		Short:       "Check the settings, PostgreSQL and Kafka, and print fixes",
+		Annotations: cli.ActsOn(cli.AllPipelines),
+		Long: `Checks what "walrelay run" needs with the current environment: the settings, PostgreSQL (table,
+publication and slot), Kafka and the schema registry. Each check reports ok, warn, fail, or skip if
+it is not needed or could not be performed. Fixes are printed below the check.
+The output ends with the open items of the production checklist, which do not affect the exit code.
+
+It also warns if events have waited for over a minute, or if the relay on HTTP_ADDR is stopped
+by an error.
+
+It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
+outbox fire. The exit code is 1 if any check fails.`,
+		Example: `  walrelay doctor
+  walrelay doctor --json | jq -r '.findings[] | select(.status == "fail") | .text'`,
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			out := cmd.OutOrStdout()
+			fs := &findingsPrinter{Out: out}
+			findings := []Finding{}
+			checklist := []Finding{}
+			running := Observe(cmd.Context(), func() []Running { return fetchRunning(cmd.Context()) })
+			passed := RunAll(cmd.Context(), os.Environ(), cli.SelectedPipeline(cmd.Context()), running, func(f Finding) {
+				switch {
+				case f.Status == ToDo:
+					checklist = append(checklist, f)
+				case asJSON, f.Groupable(): // a group is complete only after its last table
+					findings = append(findings, f)
+				default:
+					fs.PrintGrouped(findings)
+					findings = nil
+					fs.Print(f)
+				}
+			})
+
+			if asJSON {
+				return errors.Join(FindingsJSON(out, passed, findings, checklist), cli.ExitStatus(passed))
+			}
+
+			fs.PrintGrouped(findings)
+			err := fs.Summary()
+			fs.PrintGrouped(checklist)
+			return errors.Join(err, cli.ExitStatus(passed))
+		},
+	}
+
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object")
+	return cmd
+}
+
+// fetchRunning returns the relays of the process on HTTP_ADDR, if one answers and serves this outbox.
+func fetchRunning(ctx context.Context) (running []Running) {
+	cfg, _, err := config.Load(status.WithPrefix(os.Environ(), "HTTP_ADDR="), "DATABASE_URL", "KAFKA_BROKERS")
+	if err != nil {
+		return nil
+	}
+	s, err := status.FetchView(ctx, cfg.HTTP, status.View{})
+	if err != nil {
+		return nil
+	}
+
+	reports := s.Pipelines
+	if reports == nil {
+		reports = []status.Report{s}
+	}
+	for _, r := range reports {
+		running = append(running, Running{Status: r.Status, Pipeline: r.Pipeline, Database: r.Database})
+	}
+	return running
+}

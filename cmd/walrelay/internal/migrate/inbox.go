@@ -1,0 +1,50 @@
+package migrate
+
+import (
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/migrations"
+	"walrelay/outbox"
+)
+
+func migrateInboxCommand() *cobra.Command {
+	var name string
+	cmd := &cobra.Command{
+		Use:         "inbox",
+		Short:       "Print the SQL of a consumer's deduplication inbox; needs no database",
+		Annotations: cli.ActsOn(cli.NoPipeline),
+		Long: `Prints the SQL that installs or upgrades the inbox in a consumer's database, which needs no outbox.
+Claims, dead letters and grants are preserved. "walrelay migrate up --functions" also installs it.
+
+  inbox_claim(consumer, event_id, topic, key, source)   true if new; call it in the effect's transaction
+  inbox_set_aside(…)                                    dead-letters an event and blocks its key
+  inbox_next(consumer, after)                           returns the next dead letter to retry
+  inbox_prune_consumer(consumer, older_than)            deletes one consumer's old claims
+  inbox_prune(older_than)                               deletes the old claims of all consumers
+
+An existing table is used unchanged. It needs a unique key on (consumer, event_id) or (event_id).`,
+		Example: `  walrelay migrate inbox | psql "$DATABASE_URL" -v ON_ERROR_STOP=1
+  walrelay migrate inbox --table billing.handled_events | psql "$DATABASE_URL"`,
+		Args: cli.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			table, err := outbox.ParseTable(name)
+			if err != nil {
+				return &cli.UsageError{Err: err}
+			}
+
+			sql, err := migrations.Inbox(table)
+			if err != nil {
+				return &cli.UsageError{Err: err}
+			}
+
+			_, err = io.WriteString(cmd.OutOrStdout(), sql)
+			return err
+		},
+	}
+
+	cmd.Flags().StringVar(&name, "table", "public.inbox", "inbox table, as schema.table; also prefixes the function names")
+	return cmd
+}

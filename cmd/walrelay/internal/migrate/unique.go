@@ -1,0 +1,39 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/config"
+	"walrelay/postgres/setup"
+)
+
+// adviseUniqueIDs warns if nothing makes the row ids of the outbox unique.
+func adviseUniqueIDs(ctx context.Context, w io.Writer, conn *pgx.Conn) error {
+	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
+	if err != nil {
+		return err
+	}
+
+	outbox, err := setup.Outbox(cfg.Setup())
+	if err != nil {
+		return err
+	}
+
+	info, err := outbox.Describe(ctx, conn)
+	if err != nil {
+		fmt.Fprintf(w, "\nwarning: cannot check whether the row ids are unique: %s\n", printer.Escape(err.Error()))
+		return nil // the migration itself has succeeded
+	}
+
+	if warning, _ := outbox.AdviseUniqueKeys(info); warning != "" {
+		fmt.Fprintf(w, "\nwarning: %s. Run %s for the fix.\n", printer.Escape(warning), outbox.Command("doctor"))
+	}
+
+	return nil
+}

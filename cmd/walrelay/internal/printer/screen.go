@@ -1,0 +1,4 @@
+package printer
+
+// Screen is the maximum line width.
+const Screen = 80

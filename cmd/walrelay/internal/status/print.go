@@ -1,0 +1,193 @@
+package status
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"golang.org/x/text/language"
+	"golang.org/x/text/message"
+
+	"walrelay/cmd/walrelay/internal/printer"
+)
+
+var numbers = message.NewPrinter(language.English)
+
+// Print prints the text form of one relay's status.
+func Print(w io.Writer, s Report, note string, now time.Time) {
+	out := printer.FieldWriter{W: w}
+	if note != "" {
+		printer.Paragraph(w, "", note)
+	} else {
+		state := "ready"
+		switch {
+		case !s.Ready:
+			state = "NOT READY: " + s.Reason
+		case s.State == stateLagging && s.Phase == "standby":
+			state = "ready as a standby, but the leader is LAGGING"
+		case s.State == stateLagging:
+			state = "ready, but LAGGING"
+		}
+
+		out.Line("relay", "%s", state)
+		activity := s.Phase
+		if s.Mode != s.Phase {
+			activity = s.Mode + ", " + s.Phase
+		}
+
+		why := s.Why
+		if s.Phase == "standby" && (s.Led == nil || *s.Led) {
+			why = "another relay is the leader"
+		}
+
+		out.Line("mode", "%s for %s: %s", activity, durationText(now.Sub(s.Since)), why)
+		out.Line("rate", "%s, %s published since startup", rate(s.Rate), numbers.Sprint(s.Published))
+
+		for i, l := range s.Latency {
+			name := ""
+			if i == 0 {
+				name = "latency"
+			}
+			out.Line(name, "%-30s p50 %-8s p95 %s", l.Stage, ms(l.Median), ms(l.P95))
+		}
+
+		if len(s.Latency) > 0 {
+			out.Line("", "(estimated from histogram buckets, for the last minute)")
+		}
+	}
+
+	topics := ""
+	if s.AllTopics > 0 {
+		topics = fmt.Sprintf(" to %s: %s", printer.Count(s.AllTopics, "topic"), strings.Join(s.Topics[:min(3, len(s.Topics))], ", "))
+		if s.AllTopics > 3 {
+			topics += ", …"
+		}
+	}
+
+	if s.Pipeline != "" {
+		out.Line("pipeline", "%s", s.Pipeline)
+	}
+	if s.Database != "" || s.Server != "" { // an embedded relay reports neither
+		out.Line("database", "%s on %s", s.Database, strings.Join(s.Servers, ", "))
+	}
+
+	out.Line("table", "%s%s", s.Table, topics)
+	switch {
+	case s.Pending == nil && s.Oldest != nil:
+		out.Line("backlog", "an unknown number of rows, the oldest for %s", durationText(s.lag()))
+	case s.Pending == nil:
+		out.Line("backlog", "unknown")
+	case *s.Pending == 0:
+		out.Line("backlog", "none")
+	default:
+		out.Line("backlog", "%s, the oldest for %s", countGrouped(*s.Pending, "row"), durationText(time.Duration(*s.Oldest*float64(time.Second))))
+	}
+
+	if s.Slot != nil {
+		out.Line("slot", "%s", slotText(s))
+	}
+
+	if g := s.Gap; g != nil {
+		out.Line("WAL gap", "%s ago: %s to %s (%s, recovery: %s)", durationText(now.Sub(g.At)), g.From, g.To, g.Cause, g.Recovery)
+	}
+
+	if s.Last != nil {
+		out.Line("error", "%s ago: %s", durationText(now.Sub(s.Last.At)), s.Last.Text)
+	}
+
+	for _, t := range s.ToDo {
+		out.Line("action", "%s", t.Text)
+		out.Advice(t.Command)
+	}
+}
+
+// slotText describes the slot's lag, and the limit that its WAL would reach first.
+func slotText(s Report) string {
+	current := s.Counted != nil || s.Phase == "streaming" // otherwise any figures are those of the last stream
+	if s.WALStatus == "" || !current {
+		return s.Slot.Slot + ": lag and retained WAL are unknown"
+	}
+
+	lag := bytesText(float64(s.LagBytes))
+	if s.Confirmed == "0/0" { // the slot is being created
+		lag = "unknown"
+	}
+	if s.slotLag() >= time.Second {
+		lag += " and " + durationText(s.slotLag())
+	}
+
+	text := fmt.Sprintf("%s: lag %s, retains %s of WAL", s.Slot.Slot, lag, bytesText(float64(s.RetainedBytes)))
+	var notes []string
+	if s.WALStatus != "" && s.WALStatus != "reserved" { // PostgreSQL's word for the normal state
+		notes = append(notes, "wal_status is "+s.WALStatus)
+	}
+
+	switch {
+	case s.BytesUntilDrop != nil:
+		notes = append(notes, bytesText(float64(*s.BytesUntilDrop))+" more until the relay drops the slot")
+	case s.SafeWALSize >= 0:
+		notes = append(notes, bytesText(float64(s.SafeWALSize))+" more until invalidation")
+	}
+
+	if len(notes) == 0 {
+		return text
+	}
+
+	return text + " (" + strings.Join(notes, ", ") + ")"
+}
+
+func countGrouped(n int64, what string) string {
+	if n == 1 {
+		return "1 " + what
+	}
+	return numbers.Sprint(n) + " " + what + "s"
+}
+
+func rate(r *float64) string {
+	if r == nil {
+		return "– events/s"
+	}
+	return numbers.Sprintf("%.*f events/s", decimals(*r), *r)
+}
+
+// decimals returns the number of decimal places to show for v.
+func decimals(v float64) int {
+	if v >= 10 || v == 0 {
+		return 0
+	}
+	return 1
+}
+
+func ms(v float64) string {
+	if v >= 1000 {
+		return fmt.Sprintf("%.1f s", v/1000)
+	}
+	return fmt.Sprintf("%.*f ms", decimals(v), v)
+}
+
+func bytesText(n float64) string {
+	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
+	i := 0
+	for ; n >= 1024 && i < len(units)-1; i++ {
+		n /= 1024
+	}
+
+	if i == 0 {
+		return fmt.Sprintf("%.0f B", n)
+	}
+	return fmt.Sprintf("%.*f %s", decimals(n), n, units[i])
+}
+
+// durationText rounds d more coarsely the longer it is.
+func durationText(d time.Duration) string {
+	switch {
+	case d < 0:
+		return "0s"
+	case d < time.Hour:
+		return d.Round(time.Second).String()
+	case d < 48*time.Hour:
+		return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
+	}
+	return fmt.Sprintf("%d days", int(d.Hours()/24))
+}

@@ -1,0 +1,73 @@
+package status
+
+import (
+	"slices"
+	"strings"
+
+	"walrelay/config"
+	"walrelay/relay"
+)
+
+// Report is the status of one relay or, if Pipelines is set, an overview.
+type Report struct {
+	Pipeline string `json:"pipeline,omitempty"`
+	State    string `json:"state,omitempty"`   // see Classify
+	Problem  string `json:"problem,omitempty"` // one line; empty if the pipeline is healthy
+	Pooled   bool   `json:"pooled,omitempty"`  // the table has no history, latency or topics
+	relay.Status
+	Database string   `json:"database"`
+	Server   string   `json:"database_server"`            // the first host:port, as the relay addresses it
+	Servers  []string `json:"database_servers,omitempty"` // all of them
+	ProcessInfo
+	Settings  []config.Value `json:"settings"`
+	Summary   *Summary       `json:"summary,omitempty"`
+	Pipelines []Report       `json:"pipelines,omitempty"`
+}
+
+type ProcessInfo struct {
+	Version  string `json:"version"`
+	PID      int    `json:"pid"`
+	PIDScope string `json:"pid_scope,omitempty"` // identifies the host and PID namespace
+	LogLevel string `json:"log_level"`
+}
+
+// SetDatabase records the name of the database, and each host:port of its URL.
+func (s *Report) SetDatabase(name string, servers []string) {
+	s.Database = name
+	s.Servers = servers
+	if len(servers) > 0 {
+		s.Server = servers[0]
+	}
+}
+
+// Body returns the value to encode as JSON. An overview omits the fields of a single relay, whose
+// zero values would look like measurements.
+func (s Report) Body() any {
+	if s.Pipelines == nil {
+		return s
+	}
+
+	return struct {
+		Ready bool `json:"ready"`
+		ProcessInfo
+		Summary   *Summary `json:"summary"`
+		Pipelines []Report `json:"pipelines"`
+	}{s.Ready, s.ProcessInfo, s.Summary, s.Pipelines}
+}
+
+// name identifies a relay in an overview.
+func (s Report) name() string {
+	if s.Shard == "" {
+		return s.Pipeline
+	}
+	return strings.TrimSpace(s.Pipeline + " shard " + s.Shard)
+}
+
+// RunsAny reports whether s covers one of the named pipelines.
+func (s Report) RunsAny(names []string) bool {
+	if s.Summary != nil {
+		return s.Summary.Total == 0 || // OUTBOX_TABLES matches nothing yet
+			slices.ContainsFunc(names, func(name string) bool { return slices.Contains(s.Summary.Names, name) })
+	}
+	return slices.ContainsFunc(names, func(name string) bool { return config.Selects(name, s.Pipeline) })
+}
