@@ -36,12 +36,12 @@ func (r Row) Generation() Generation {
 	return Generation(binary.BigEndian.Uint32(r.EventID[:]))
 }
 
-// listGenerations holds the generations of Saved.Unsettled and Saved.Ahead. In a checkpoint record
-// with text keys, it takes the place of the second half of Saved.Server.EventID. Earlier releases
+// listGenerations holds the generations of Record.Unsettled and Record.Ahead. In a checkpoint record
+// with text keys, it takes the place of the second half of Record.Server.EventID. Earlier releases
 // write zeros there and can read any value.
 type listGenerations struct{ unsettled, ahead Generation }
 
-func generationsOf(s Saved) listGenerations {
+func generationsOf(s Record) listGenerations {
 	return listGenerations{sharedGeneration(s.Unsettled), sharedGeneration(s.Ahead)}
 }
 

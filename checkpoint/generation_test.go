@@ -14,8 +14,8 @@ func TestRecordKeepsGenerations(t *testing.T) {
 	}
 
 	server := Row{RowID: 5}
-	encoded := Saved{Server: server, Unsettled: rows(7, 7), Ahead: rows(7, 8, 8)}.Append(nil)
-	got, err := ParseSaved(encoded)
+	encoded := Record{Server: server, Unsettled: rows(7, 7), Ahead: rows(7, 8, 8)}.Append(nil)
+	got, err := ParseRecord(encoded)
 	must(t, err)
 	if got.Server != server || got.Unsettled[1].Row.Generation() != 7 || got.Ahead[2].Row.Generation() != UnknownGeneration {
 		t.Errorf("decoded %+v, want generation 7 in Unsettled and an unknown one in Ahead", got)
@@ -23,7 +23,7 @@ func TestRecordKeepsGenerations(t *testing.T) {
 	if stored := []byte{10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7, 255, 255, 255, 255}; !bytes.Contains(encoded, stored) {
 		t.Errorf("the record %x lacks %x, in which released versions expect the server and the generations", encoded, stored)
 	}
-	if plain := (Saved{Server: server, Unsettled: rows(0, 0), Ahead: rows(0, 0, 0)}).Append(nil); encoded[0] != versionText || len(encoded) != len(plain) {
+	if plain := (Record{Server: server, Unsettled: rows(0, 0), Ahead: rows(0, 0, 0)}).Append(nil); encoded[0] != versionText || len(encoded) != len(plain) {
 		t.Errorf("generations changed the layout from %x to %x", plain, encoded)
 	}
 }

@@ -39,7 +39,7 @@ func newScenario(t *rapid.T) *scenario {
 	m := &model{settles: rapid.Bool().Draw(t, "settles"), start: 1000}
 	capacity := rapid.SampledFrom([]int{1, 2, 4, 8, 16}).Draw(t, "capacity")
 	window := rapid.SampledFrom([]int{0, 0, 1, 3}).Draw(t, "window")
-	tracker := newTracker(Options{Rows: capacity, Window: window, Start: m.start, Settles: m.settles, Place: outbox.Position{LSN: m.start}},
+	tracker := newTracker(Options{Rows: capacity, Window: window, Start: m.start, Settles: m.settles, StartPosition: outbox.Position{LSN: m.start}},
 		rapid.SampledFrom([]int{1, 2, chunkRows}).Draw(t, "rows per chunk"))
 	return &scenario{m: m, tracker: tracker, confirmed: m.start, lsn: m.start, xid: 100}
 }

@@ -178,7 +178,7 @@ func (t *Tracker) pendingLocked(token uint64) Pending {
 
 // FillRecord fills in the checkpoint record for a Kafka transaction that ends with token. In-flight
 // rows up to token count as published, because they commit with the record.
-func (t *Tracker) FillRecord(token uint64, to *Saved) {
+func (t *Tracker) FillRecord(token uint64, to *Record) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 

@@ -11,10 +11,10 @@ import (
 	"walrelay/outbox"
 )
 
-// Saved is the exactly-once checkpoint record. It is written to Kafka in the same transaction as
+// Record is the exactly-once checkpoint record. It is written to Kafka in the same transaction as
 // the events that it covers. An event is in Kafka if and only if it precedes Position or the record
 // lists its row.
-type Saved struct {
+type Record struct {
 	Timeline int32  // timeline of Position; 0 if nothing was streamed
 	Source   uint32 // hash of publication and table, on which the ordinals in Position depend
 	Position Point
@@ -49,7 +49,7 @@ type Part struct {
 }
 
 // SetPosition sets Position from a stream position.
-func (s *Saved) SetPosition(at outbox.Position) {
+func (s *Record) SetPosition(at outbox.Position) {
 	s.Position = Point{End: at.LSN}
 	if at.Ordinal > 0 {
 		s.Position.Part = Part{Final: at.LSN, Rows: at.Ordinal}
@@ -57,7 +57,7 @@ func (s *Saved) SetPosition(at outbox.Position) {
 }
 
 // StreamPosition converts Position to a stream position.
-func (s *Saved) StreamPosition() outbox.Position {
+func (s *Record) StreamPosition() outbox.Position {
 	if p := s.Position; p.Part.Rows > 0 && p.Part.Final >= p.End {
 		return outbox.Position{LSN: p.Part.Final, Ordinal: p.Part.Rows}
 	}
@@ -76,7 +76,7 @@ const minRowSize = 2 + len(outbox.EventID{})
 
 // Append appends the encoded record to dst. Numbers are varints. Transaction ids and row ids are
 // delta-encoded, because those of consecutive rows are close.
-func (s Saved) Append(dst []byte) []byte {
+func (s Record) Append(dst []byte) []byte {
 	hasText := func(p Pending) bool { return p.Row.Text != "" }
 	texts := slices.ContainsFunc(s.Unsettled, hasText) || slices.ContainsFunc(s.Ahead, hasText)
 
@@ -122,9 +122,9 @@ func appendRows(dst []byte, rows []Pending) []byte {
 
 var errCorruptRecord = errors.New("the record is truncated or has trailing data")
 
-// ParseSaved decodes a checkpoint record.
-func ParseSaved(b []byte) (Saved, error) {
-	var s Saved
+// ParseRecord decodes a checkpoint record.
+func ParseRecord(b []byte) (Record, error) {
+	var s Record
 	if len(b) == 0 || b[0] != versionCompact && b[0] != versionText {
 		return s, fmt.Errorf("the record has format version %x, but this walrelay reads versions up to %d: run the release that wrote it, or a later one",
 			b[:min(len(b), 1)], versionText)
@@ -154,7 +154,7 @@ func ParseSaved(b []byte) (Saved, error) {
 	}
 
 	if r.bad || len(r.b) > 0 {
-		return Saved{}, errCorruptRecord
+		return Record{}, errCorruptRecord
 	}
 
 	return s, nil

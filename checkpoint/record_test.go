@@ -15,9 +15,9 @@ import (
 	"walrelay/outbox"
 )
 
-func anySaved(t *rapid.T) Saved {
+func anyRecord(t *rapid.T) Record {
 	lsn := rapid.Map(rapid.Uint64(), func(n uint64) pglogrepl.LSN { return pglogrepl.LSN(n) })
-	s := Saved{
+	s := Record{
 		Timeline: rapid.Int32().Draw(t, "timeline"), Source: rapid.Uint32().Draw(t, "source"),
 		Position: Point{End: lsn.Draw(t, "end"), XID: rapid.Uint32().Draw(t, "xid"),
 			Part: Part{XID: rapid.Uint32().Draw(t, "part xid"), Final: lsn.Draw(t, "final"), Rows: rapid.Uint32().Draw(t, "rows")}},
@@ -45,19 +45,19 @@ func anySaved(t *rapid.T) Saved {
 
 func TestRecordRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := anySaved(t)
+		s := anyRecord(t)
 		b := s.Append(nil)
-		got, err := ParseSaved(b)
+		got, err := ParseRecord(b)
 		if err != nil || !reflect.DeepEqual(got, s) {
 			t.Fatalf("%+v was decoded as %+v: %v", s, got, err)
 		}
 
 		for n := range b {
-			if _, err := ParseSaved(b[:n]); err == nil {
+			if _, err := ParseRecord(b[:n]); err == nil {
 				t.Fatalf("a record truncated to %d of %d bytes was accepted", n, len(b))
 			}
 		}
-		if _, err := ParseSaved(append(b, 0)); err == nil {
+		if _, err := ParseRecord(append(b, 0)); err == nil {
 			t.Fatal("a trailing byte was accepted")
 		}
 	})
@@ -66,7 +66,7 @@ func TestRecordRoundTrip(t *testing.T) {
 // The checkpoint for 16,384 rows, the most that can be in flight, must fit into one Kafka record,
 // and consecutive ids must encode compactly.
 func TestRecordSize(t *testing.T) {
-	var s Saved
+	var s Record
 	for i := range 16384 {
 		s.Unsettled = append(s.Unsettled, Pending{XID: uint32(i / 10), Row: Row{RowID: int64(1<<40 + i)}})
 	}
@@ -97,18 +97,18 @@ func TestRecordSize(t *testing.T) {
 	}
 }
 
-func FuzzParseSaved(f *testing.F) {
+func FuzzParseRecord(f *testing.F) {
 	f.Add([]byte{})
-	f.Add(Saved{}.Append(nil))
-	f.Add(Saved{Timeline: 3, Source: 7, Position: Point{End: 100, XID: 5, Part: Part{XID: 6, Final: 120, Rows: 2}},
+	f.Add(Record{}.Append(nil))
+	f.Add(Record{Timeline: 3, Source: 7, Position: Point{End: 100, XID: 5, Part: Part{XID: 6, Final: 120, Rows: 2}},
 		Unsettled: []Pending{{Row: Row{RowID: 1, EventID: outbox.EventID{1}}, XID: 5}, {Row: Row{RowID: 2, EventID: outbox.EventID{2}}, XID: 6}}}.Append(nil))
 
 	f.Fuzz(func(t *testing.T, b []byte) {
-		s, err := ParseSaved(b)
+		s, err := ParseRecord(b)
 		if err != nil {
 			return
 		}
-		again, err := ParseSaved(s.Append(nil))
+		again, err := ParseRecord(s.Append(nil))
 		if err != nil || !reflect.DeepEqual(s, again) {
 			t.Errorf("%+v was decoded as %+v: %v", s, again, err)
 		}
@@ -119,7 +119,7 @@ func FuzzParseSaved(f *testing.F) {
 // the rows that PublishedRows returns once they are acknowledged.
 func TestFillRecordIncludesInFlightRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		o := Options{Rows: 64, Settles: true, Place: outbox.Position{LSN: 50}}
+		o := Options{Rows: 64, Settles: true, StartPosition: outbox.Position{LSN: 50}}
 		inFlight := NewTracker(o)
 		acked := NewTracker(o)
 		lsn := pglogrepl.LSN(100)
@@ -137,7 +137,7 @@ func TestFillRecordIncludesInFlightRows(t *testing.T) {
 				row++
 				token := inFlight.Add(Row{RowID: row}, 1)
 				must(t, acked.Done(acked.Add(Row{RowID: row}, 1)))
-				var to Saved
+				var to Record
 				inFlight.FillRecord(token, &to)
 				if from, rows := acked.PublishedRows(outbox.Position{}); to.StreamPosition() != from || !slices.Equal(to.Ahead, rows) {
 					t.Fatalf("through %d: %v from %v on, want %v from %v on", token, to.Ahead, to.StreamPosition(), rows, from)
@@ -152,7 +152,7 @@ func TestFillRecordIncludesInFlightRows(t *testing.T) {
 // Unsettled rows inherited from an earlier session hold back the confirmable LSN and the settled
 // position until they are settled.
 func TestRecoveredRowsBlockWatermark(t *testing.T) {
-	tr := NewTracker(Options{Rows: 8, Start: 100, Settles: true, Place: outbox.Position{LSN: 105}})
+	tr := NewTracker(Options{Rows: 8, Start: 100, Settles: true, StartPosition: outbox.Position{LSN: 105}})
 	must(t, tr.AddRecovered([]Pending{{Row: Row{RowID: 1}, XID: 2}, {Row: Row{RowID: 2}, XID: 3}, {Row: Row{RowID: 3}, XID: 3}}))
 	must(t, tr.Open(4, 110))
 	token := tr.Add(Row{RowID: 4}, 1)
@@ -189,7 +189,7 @@ func TestRecordOmitsDeadLetters(t *testing.T) {
 
 	expect := func(what string, token uint64, at outbox.Position, rows ...int64) {
 		t.Helper()
-		var s Saved
+		var s Record
 		tr.FillRecord(token, &s)
 
 		var got []int64

@@ -111,7 +111,7 @@ func (s *script) session(line string) error {
 		return errors.New("malformed session step")
 	}
 
-	o.Place = outbox.Position{LSN: o.Start}
+	o.StartPosition = outbox.Position{LSN: o.Start}
 	s.tracker = NewTracker(o)
 	s.tokens = map[string]uint64{}
 	s.names = map[uint64]string{}

@@ -12,7 +12,7 @@ import (
 func TestStoredRecords(t *testing.T) {
 	position := Point{End: 0x1_0000_0100, Part: Part{Final: 0x1_0000_0100, Rows: 3}}
 	server := Row{RowID: 1_800_000_000_000_000}
-	compact := Saved{
+	compact := Record{
 		Timeline: 2, Source: 0xCAFE0001, Position: position, Server: server,
 		Unsettled: []Pending{{Row: Row{RowID: 41, EventID: outbox.EventID{0x41}}}},
 		Ahead: []Pending{
@@ -20,7 +20,7 @@ func TestStoredRecords(t *testing.T) {
 			{XID: 899, Row: Row{RowID: 42, EventID: outbox.EventID{0x42}}},
 		},
 	}
-	text := Saved{
+	text := Record{
 		Timeline: 2, Source: 0xCAFE0001, Position: position, Server: server,
 		Unsettled: []Pending{{Row: Row{Text: "41\x00"}.WithOrigin(5, 0)}},
 		Ahead: []Pending{
@@ -28,12 +28,12 @@ func TestStoredRecords(t *testing.T) {
 			{XID: 899, Row: Row{Text: "order-42\x000b5e1a52-6f0c-4c57-9d3e-7a1f00000042"}},
 		},
 	}
-	empty := Saved{Timeline: 2, Source: 0xCAFE0001, Position: position, Server: server}
+	empty := Record{Timeline: 2, Source: 0xCAFE0001, Position: position, Server: server}
 
 	for _, c := range []struct {
 		name       string
 		stored     string
-		want       Saved
+		want       Record
 		hasWitness bool
 	}{
 		{
@@ -66,7 +66,7 @@ func TestStoredRecords(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			stored, err := hex.DecodeString(c.stored)
 			must(t, err)
-			got, err := ParseSaved(stored)
+			got, err := ParseRecord(stored)
 			must(t, err)
 			if !reflect.DeepEqual(got, c.want) {
 				t.Errorf("the record is read as\n%+v, want\n%+v", got, c.want)

@@ -35,8 +35,8 @@ type Options struct {
 	Start   pglogrepl.LSN // the slot's confirmed LSN, and the minimum of Confirmable
 	Settles bool          // false if published rows need no UPDATE or DELETE (keep mode)
 
-	// Place is the stream position at which tracking starts. All rows before it are settled.
-	Place outbox.Position
+	// StartPosition is the stream position at which tracking starts. All rows before it are settled.
+	StartPosition outbox.Position
 
 	// Strict keeps a settled row in the ring, and thus in the checkpoint record, until the position
 	// in walrelay_state or the replication slot has passed it, even if the ring is full. A row
@@ -185,7 +185,7 @@ func newTracker(o Options, chunk int) *Tracker {
 
 	t.mu.txns = newQueue(min(o.Rows, chunk))
 	t.mu.confirmable = o.Start
-	t.mu.listStart = o.Place
+	t.mu.listStart = o.StartPosition
 	return t
 }
 
@@ -358,7 +358,7 @@ type Pending struct {
 	Row   Row
 	XID   uint32 // distinguishes a row that is not visible yet from a deleted one; 0 if polled
 
-	Parked bool // the row is not published, and its dead letter has to be written
+	DeadLettered bool // the row is not published, and its dead letter has to be written
 
 	Key KeyHash
 }
@@ -380,7 +380,7 @@ func (t *Tracker) PendingAfter(dst []Pending, after uint64, limit int) []Pending
 		if state != stateDeadLetter && (state != stateResolved || !t.settles) {
 			continue
 		}
-		dst = append(dst, Pending{Token: token, Row: s.row, XID: s.xid, Parked: state == stateDeadLetter, Key: s.key})
+		dst = append(dst, Pending{Token: token, Row: s.row, XID: s.xid, DeadLettered: state == stateDeadLetter, Key: s.key})
 		limit--
 	}
 

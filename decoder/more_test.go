@@ -13,7 +13,7 @@ import (
 func TestMore(t *testing.T) {
 	cols := outbox.Columns{ID: "Id", EventID: None, AggregateType: None, AggregateID: "Content.Headers.id", EventType: "Name", Payload: "Content.Value",
 		Headers: "Content.Headers", Topic: None, PartitionKey: "Content.Headers.key.of", CreatedAt: None, PublishedAt: None}
-	more := More{Columns: []string{"Name", "Bucket", "Content.Headers.n", "Raw", "Content.none"}, ID: "Id", Witness: "Id",
+	more := More{Columns: []string{"Name", "Bucket", "Content.Headers.n", "Raw", "Content.none"}, ID: "Id", SecondaryKey: "Id",
 		Open: []Condition{{"StatusName", [][]byte{[]byte("Scheduled"), []byte("Failed")}}, {"Bucket", [][]byte{nil, []byte("3")}}}}
 	d := New(outbox.Table{Schema: "public", Name: "outbox"}, cols, 0)
 	d.Read(more)

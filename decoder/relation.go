@@ -150,8 +150,8 @@ func (d *Decoder) describe(id uint32, columns []Column) relation {
 	}
 
 	if d.more.ID != "" {
-		rel.keys = []columnRef{find(d.more.ID), find(d.more.Witness)}
-		for i, name := range []string{d.more.ID, d.more.Witness} {
+		rel.keys = []columnRef{find(d.more.ID), find(d.more.SecondaryKey)}
+		for i, name := range []string{d.more.ID, d.more.SecondaryKey} {
 			if rel.keys[i].slot < 0 {
 				problem(name, rel.keys[i], requirementOf(colID))
 			}
@@ -213,10 +213,10 @@ type More struct {
 	Columns []string    // for Event.Columns: a column or a JSON path (column.field.field); None is NULL
 	Open    []Condition // a row is pending if all hold or, if there are none, if published_at is NULL
 
-	// ID names the row id column. Witness names a second column, such as the event id, that
+	// ID names the row id column. SecondaryKey names a second column, such as the event id, that
 	// distinguishes rows with a reused row id; it equals ID if there is none. Their values form
 	// Event.Ref. Both are empty if an integer row id and a uuid event id identify the rows.
-	ID, Witness string
+	ID, SecondaryKey string
 
 	// Definitions holds the table's columns if the router requested outbox.WithDefinitions.
 	Definitions []outbox.ColumnDefinition

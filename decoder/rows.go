@@ -23,7 +23,7 @@ type Rows struct {
 func NewRows(table outbox.Table, cols outbox.Columns, columns []Column, more More) (*Rows, error) {
 	d := New(table, cols, 0)
 	// Omit more.Open, the conditions for a pending row: the query's WHERE clause applies them.
-	d.Read(More{Columns: more.Columns, ID: more.ID, Witness: more.Witness, Definitions: more.Definitions})
+	d.Read(More{Columns: more.Columns, ID: more.ID, SecondaryKey: more.SecondaryKey, Definitions: more.Definitions})
 	d.columns[colPublishedAt] = None
 	d.queried = true
 

@@ -14,15 +14,15 @@ import (
 )
 
 func TestAdmitForgetsThePreviousSession(t *testing.T) {
-	letters := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), settle.NewDeadLetterBuffer(true), oneTopic{})
-	s := &Shared{Tables: NoTables{}, Guarantee: AtLeastOnce{}, DeadLetters: letters}
+	deadLetters := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), settle.NewDeadLetterBuffer(true), oneTopic{})
+	s := &Shared{Tables: NoTables{}, Guarantee: AtLeastOnce{}, DeadLetters: deadLetters}
 	row := checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}
 	at := outbox.Position{LSN: 100}
 
 	s.admission.Store(&Admission{ShardedByAggregateID: true})
 	s.SetStreamStart(StreamStart{Copying: true, Replays: true})
-	letters.Diversion.Begin(true)
-	letters.Load(settle.DeadLetterColumns{}, settle.BlockedKeys{}, Known{Unblocking: map[checkpoint.Row]outbox.Position{row: at}})
+	deadLetters.Diversion.Begin(true)
+	deadLetters.Load(settle.DeadLetterColumns{}, settle.BlockedKeys{}, Known{Unblocking: map[checkpoint.Row]outbox.Position{row: at}})
 
 	expect := func(want bool) {
 		t.Helper()
@@ -30,7 +30,7 @@ func TestAdmitForgetsThePreviousSession(t *testing.T) {
 			"sharded by aggregate id": s.shardedByAggregateID(),
 			"copying":                 s.Copying(),
 			"no background retry":     !s.AllowsBackgroundRetry(),
-			"covers the dead letter":  letters.Covers(row, at, time.Time{}),
+			"covers the dead letter":  deadLetters.Covers(row, at, time.Time{}),
 		} {
 			if got != want {
 				t.Errorf("%s: got %t, want %t", name, got, want)

@@ -11,8 +11,8 @@ import (
 
 // report logs and counts a row once the Settler knows its fate. Until then it may still get no dead
 // letter, because the table's row can be marked or deleted already.
-func (d *DeadLetters) report(row checkpoint.Row, key []byte, letter settle.DeadLetter, result settle.Outcome) {
-	poison := letter.Reason == settle.Poison
+func (d *DeadLetters) report(row checkpoint.Row, key []byte, deadLetter settle.DeadLetter, result settle.Outcome) {
+	poison := deadLetter.Reason == settle.Poison
 	warn := func(message string, more ...any) {
 		rows, due := d.countLine(message)
 		if !due {
@@ -21,15 +21,15 @@ func (d *DeadLetters) report(row checkpoint.Row, key []byte, letter settle.DeadL
 
 		attrs := []any{"row", row.ID(), "event_id", row.Event(), "key", truncateKey(key)}
 		if poison {
-			attrs = append(attrs, "reason", letter.Code, "error", letter.Err)
+			attrs = append(attrs, "reason", deadLetter.Code, "error", deadLetter.Err)
 		} else {
-			attrs = append(attrs, "reason", string(letter.Reason))
+			attrs = append(attrs, "reason", string(deadLetter.Reason))
 		}
 		d.log.Warn(message, append(append(attrs, "rows_since_last_line", rows), more...)...)
 	}
 
 	if result == settle.Touched {
-		d.rows.WithLabelValues(string(letter.Reason)).Inc()
+		d.rows.WithLabelValues(string(deadLetter.Reason)).Inc()
 		if poison {
 			warn("row dead-lettered: it cannot be published",
 				"remedy", "fix the cause, then run: "+d.Program.Command("dead-letter retry --event-id "+row.Event()))

@@ -60,8 +60,8 @@ type DeadLetters struct {
 var warnThresholds = [...]int{1_000, 10_000, 100_000}
 
 // NewDeadLetters registers the dead-letter metrics.
-func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *settle.DeadLetterBuffer, router Router) *DeadLetters {
-	d := &DeadLetters{Buffer: letters, KeyLimit: deadletter.KeyLimitFor(0), log: log, router: router}
+func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, deadLetters *settle.DeadLetterBuffer, router Router) *DeadLetters {
+	d := &DeadLetters{Buffer: deadLetters, KeyLimit: deadletter.KeyLimitFor(0), log: log, router: router}
 	d.rows = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."},
 		[]string{"reason"})
@@ -70,9 +70,9 @@ func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *settle
 	}
 
 	reg.MustRegister(d.rows)
-	if letters != nil {
+	if deadLetters != nil {
 		d.lines = make(map[string]*rowsLine)
-		letters.OnResult = d.report
+		deadLetters.OnResult = d.report
 	}
 
 	return d
@@ -101,12 +101,12 @@ func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: why}
 	}
 
-	letter := CauseOf(err)
-	letter.KeyUnknown = ev.KeyUnread
-	letter.KeepRecord = errors.Is(err, ErrPayloadUnknown)
-	d.add(ev, row, at, letter)
+	deadLetter := CauseOf(err)
+	deadLetter.KeyUnknown = ev.KeyUnread
+	deadLetter.KeepRecord = errors.Is(err, ErrPayloadUnknown)
+	d.add(ev, row, at, deadLetter)
 
-	if letter.Reason != settle.Poison {
+	if deadLetter.Reason != settle.Poison {
 		return nil
 	}
 	if !d.Buffer.BlocksKeys() { // later rows overtake this one, so it needs its dead letter even if the session ends first
@@ -165,11 +165,11 @@ func (d *DeadLetters) AddBlocked(ev *outbox.Event, row checkpoint.Row, at outbox
 	d.add(ev, row, at, settle.DeadLetter{Reason: reason})
 }
 
-func (d *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Position, letter settle.DeadLetter) {
-	if letter.Topic == "" {
-		letter.Topic = d.Topic(ev)
+func (d *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Position, deadLetter settle.DeadLetter) {
+	if deadLetter.Topic == "" {
+		deadLetter.Topic = d.Topic(ev)
 	}
-	d.Buffer.Add(row, d.Key(ev), at, letter)
+	d.Buffer.Add(row, d.Key(ev), at, deadLetter)
 	d.count.Add(1)
 	d.onResize()
 }
@@ -226,37 +226,37 @@ func (d *DeadLetters) WarnIfOmitted(confirmed pglogrepl.LSN, replays bool) {
 // CauseOf converts an error to the metadata of a dead letter. An error with a DeadLetter method
 // supplies the topic and the error code.
 func CauseOf(err error) settle.DeadLetter {
-	letter := settle.DeadLetter{Reason: settle.Poison, Code: "rejected", Err: err.Error()}
+	deadLetter := settle.DeadLetter{Reason: settle.Poison, Code: "rejected", Err: err.Error()}
 	var known interface {
 		error
 		DeadLetter() (topic, code string)
 	}
 	if errors.As(err, &known) {
-		letter.Topic, letter.Code = known.DeadLetter()
+		deadLetter.Topic, deadLetter.Code = known.DeadLetter()
 	}
 
 	if _, paused := errors.AsType[*PausedError](err); paused {
-		letter.Reason = settle.Paused
-		letter.Code = ""
-		letter.Err = ""
+		deadLetter.Reason = settle.Paused
+		deadLetter.Code = ""
+		deadLetter.Err = ""
 	}
 
-	return letter
+	return deadLetter
 }
 
 // RowGoneError returns the error for a row that cannot be dead-lettered, because the application
 // has deleted it and its WAL record was too large to buffer.
 func (d *DeadLetters) RowGoneError(row checkpoint.Row) error {
-	letter := d.Buffer.Get(row)
-	why := letter.Err
-	switch letter.Reason {
+	deadLetter := d.Buffer.Get(row)
+	why := deadLetter.Err
+	switch deadLetter.Reason {
 	case settle.Blocked:
 		why = "an earlier row with the same key and topic is dead-lettered"
 	case settle.Paused:
-		why = (&PausedError{Topic: letter.Topic, Program: d.Program}).Error()
+		why = (&PausedError{Topic: deadLetter.Topic, Program: d.Program}).Error()
 	}
 
-	return &PoisonError{Row: row, Position: letter.Position, Err: errors.New(why),
+	return &PoisonError{Row: row, Position: deadLetter.Position, Err: errors.New(why),
 		HaltReason: "the application has deleted the row, and it is too large to rebuild from the WAL"}
 }
 

@@ -26,10 +26,10 @@ type DeletionCheck struct {
 }
 
 // Run counts the dead letters once a minute while keys are blocked.
-func (c *DeletionCheck) Run(ctx context.Context, conn *pgx.Conn, o *table.Outbox, letters *DeadLetters) error {
-	rows := letters.Rows() // first, so that a dead letter that is being added is not taken for a written one
-	keys, unwritten := letters.Buffer.Counts()
-	if keys == 0 || letters.Diversion.BackgroundRetry != nil { // a background retry completes dead letters, and ends with a restart
+func (c *DeletionCheck) Run(ctx context.Context, conn *pgx.Conn, o *table.Outbox, deadLetters *DeadLetters) error {
+	rows := deadLetters.Rows() // first, so that a dead letter that is being added is not taken for a written one
+	keys, unwritten := deadLetters.Buffer.Counts()
+	if keys == 0 || deadLetters.Diversion.BackgroundRetry != nil { // a background retry completes dead letters, and ends with a restart
 		return nil
 	}
 	if c.since.IsZero() {

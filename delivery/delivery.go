@@ -105,9 +105,9 @@ type Publisher interface {
 type Queue interface {
 	// Waiting returns the number of queued events by topic, or nil if there are none.
 	Waiting() map[string]int
-	// Recall removes the queued events and returns their number. They were never sent, and their
+	// DiscardQueued removes the queued events and returns their number. They were never sent, and their
 	// Ackers are not called.
-	Recall() int
+	DiscardQueued() int
 }
 
 // Acker receives the outcome of an event. It is called on the Kafka client's goroutines and must
@@ -118,7 +118,7 @@ type Acker interface {
 	// Save fills in the checkpoint record that covers all events up to token. Exactly-once calls it
 	// before a commit, and may repeat the call until a later event is produced, even after the
 	// session has ended.
-	Save(token uint64, to *checkpoint.Saved)
+	Save(token uint64, to *checkpoint.Record)
 }
 
 // BackPressure warns if unavailable topics block all others. The zero value is ready to use.

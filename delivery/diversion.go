@@ -80,7 +80,7 @@ type RetryHost struct {
 	VerifyLock func(context.Context, *pgx.Conn) error
 
 	// Record is the session's current checkpoint record, to which exactly-once adds the batch.
-	Record checkpoint.Saved
+	Record checkpoint.Record
 }
 
 // RetryStatus is the result of BackgroundRetry.Step.

@@ -24,13 +24,13 @@ func TestUnknownPayloadThatCannotBeDeadLettered(t *testing.T) {
 
 // Undoing a rename publishes the event, so discarding it must not look like an equal choice.
 func TestDiscardOfAnUnidentifiedRow(t *testing.T) {
-	letters := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), nil, nil)
+	deadLetters := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), nil, nil)
 
 	for want, cause := range map[string]error{
 		"; or discard the event, but only if no column was renamed: SQL": &decoder.ShapeError{Missing: true, Column: "seq", Variable: "OUTBOX_COLUMN_ID"},
 		"; or discard the event: SQL":                                    errors.New("the id is NULL"),
 	} {
-		halt := letters.Reject(&outbox.Event{}, checkpoint.Row{}, outbox.Position{LSN: 1}, cause)
+		halt := deadLetters.Reject(&outbox.Event{}, checkpoint.Row{}, outbox.Position{LSN: 1}, cause)
 		halt.Remedy = "SQL"
 		if got := halt.Error(); !strings.HasSuffix(got, want) {
 			t.Errorf("Error() = %q, want the suffix %q", got, want)

@@ -25,10 +25,10 @@ type Guarantee interface {
 
 	// Resume returns the last checkpoint record, or nil if the guarantee uses none. The caller holds
 	// the advisory lock and has produced nothing in this session.
-	Resume(context.Context, *pgx.Conn, *table.Outbox, table.Info) (*checkpoint.Saved, error)
+	Resume(context.Context, *pgx.Conn, *table.Outbox, table.Info) (*checkpoint.Record, error)
 
 	// Record returns r, or nil if the guarantee uses no checkpoint record.
-	Record(r *checkpoint.Saved) *checkpoint.Saved
+	Record(r *checkpoint.Record) *checkpoint.Record
 
 	// AwaitsInherited reports whether a new session waits for a row that an earlier one published,
 	// and whose transaction is not visible. sameServer is false after a PostgreSQL restart.
@@ -62,11 +62,11 @@ type AtLeastOnce struct{}
 
 func (AtLeastOnce) Transactional() bool { return false }
 
-func (AtLeastOnce) Resume(context.Context, *pgx.Conn, *table.Outbox, table.Info) (*checkpoint.Saved, error) {
+func (AtLeastOnce) Resume(context.Context, *pgx.Conn, *table.Outbox, table.Info) (*checkpoint.Record, error) {
 	return nil, nil
 }
 
-func (AtLeastOnce) Record(*checkpoint.Saved) *checkpoint.Saved { return nil }
+func (AtLeastOnce) Record(*checkpoint.Record) *checkpoint.Record { return nil }
 
 // AwaitsInherited is false after a restart, which may have lost the row's commit.
 func (AtLeastOnce) AwaitsInherited(sameServer bool) bool { return sameServer }
@@ -95,12 +95,12 @@ type ExactlyOnce struct{ Kafka Resumer }
 // It is called under the advisory lock, before the session produces anything. shard identifies the
 // table across instances and modes.
 type Resumer interface {
-	Resume(ctx context.Context, shard string) (checkpoint.Saved, error)
+	Resume(ctx context.Context, shard string) (checkpoint.Record, error)
 }
 
 func (ExactlyOnce) Transactional() bool { return true }
 
-func (ExactlyOnce) Record(r *checkpoint.Saved) *checkpoint.Saved { return r }
+func (ExactlyOnce) Record(r *checkpoint.Record) *checkpoint.Record { return r }
 
 // AwaitsInherited is false: a checkpoint record outlives the server and may list a lost commit.
 func (ExactlyOnce) AwaitsInherited(bool) bool { return false }
@@ -134,7 +134,7 @@ func CheckpointName(systemID string, info table.Info, o *table.Outbox) string {
 }
 
 // Resume fences the previous producer and reads its checkpoint record.
-func (e ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (*checkpoint.Saved, error) {
+func (e ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (*checkpoint.Record, error) {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 

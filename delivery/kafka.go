@@ -29,7 +29,7 @@ type PolledLog interface {
 	// Track wraps the Acker of such a row.
 	Track(*outbox.Event, Acker) Acker
 	// Listed is called with each checkpoint record that is read.
-	Listed(checkpoint.Saved)
+	Listed(checkpoint.Record)
 }
 
 // NewKafka returns the Publisher of a relay. trace may be nil.
@@ -113,7 +113,7 @@ func (p *Kafka) produce(ev *outbox.Event, e *sink.Entry, token uint64, to Acker)
 }
 
 // Resume starts an exactly-once session and returns the last committed checkpoint record.
-func (p *Kafka) Resume(ctx context.Context, shard string) (checkpoint.Saved, error) {
+func (p *Kafka) Resume(ctx context.Context, shard string) (checkpoint.Record, error) {
 	saved, err := p.sink.Resume(ctx, shard)
 	if err != nil {
 		return saved, ResumeError{err}
@@ -129,7 +129,7 @@ type ResumeError struct{ error }
 
 func (e ResumeError) Unwrap() error { return e.error }
 
-func (p *Kafka) Flush() { p.sink.Hurry() }
+func (p *Kafka) Flush() { p.sink.SendNow() }
 
 func (p *Kafka) Wake() <-chan struct{} { return p.records.Wake() }
 
@@ -137,6 +137,6 @@ func (p *Kafka) FreeBytes() int64 { return p.records.FreeBytes() }
 
 func (p *Kafka) Waiting() map[string]int { return p.records.Waiting() }
 
-func (p *Kafka) Recall() int { return p.records.Recall() }
+func (p *Kafka) DiscardQueued() int { return p.records.DiscardQueued() }
 
 func (p *Kafka) Revalidate() { p.sink.Revalidate() }

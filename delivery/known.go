@@ -47,7 +47,7 @@ func (d *DeadLetters) HasUnblocking() bool { return len(d.known.Unblocking) > 0 
 // TakeUnblocking returns those of the rows that were published although they have such a dead letter, and forgets it.
 func (d *DeadLetters) TakeUnblocking(rows []checkpoint.Pending) (published []checkpoint.Pending) {
 	for _, p := range rows {
-		if _, waits := d.known.Unblocking[p.Row.WithOrigin(0, 0)]; waits && !p.Parked {
+		if _, waits := d.known.Unblocking[p.Row.WithOrigin(0, 0)]; waits && !p.DeadLettered {
 			published = append(published, p)
 			delete(d.known.Unblocking, p.Row.WithOrigin(0, 0))
 		}

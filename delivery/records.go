@@ -13,7 +13,7 @@ type Records interface {
 	Wake() <-chan struct{}
 	FreeBytes() int64
 	Waiting() map[string]int
-	Recall() int
+	DiscardQueued() int
 
 	OverdueTopics() []string
 	Abandon()

@@ -13,7 +13,7 @@ import (
 
 // renameAdvice returns the way to publish a streamed row that cannot be identified because it lacks a column, or "" for
 // another error. The dead-letter table still has the former names of the columns that identify rows.
-func renameAdvice(err error, letters settle.DeadLetterColumns) string {
+func renameAdvice(err error, deadLetters settle.DeadLetterColumns) string {
 	shape, ok := errors.AsType[*decoder.ShapeError](err)
 	if !ok || !shape.Missing {
 		return ""
@@ -22,9 +22,9 @@ func renameAdvice(err error, letters settle.DeadLetterColumns) string {
 	var former string
 	switch shape.Variable {
 	case "OUTBOX_COLUMN_ID":
-		former = letters.ID
+		former = deadLetters.ID
 	case "OUTBOX_COLUMN_EVENT_ID", "OUTBOX_COLUMN_CREATED_AT":
-		former = letters.EventID
+		former = deadLetters.EventID
 	}
 	if !slices.Contains(strings.Split(shape.Found, ", "), former) {
 		former = "<its former name>"

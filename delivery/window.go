@@ -228,9 +228,9 @@ func (w *Window) HoldsSent() bool {
 	return w.Tracker.InFlight() > w.unsent || w.Tracker.Unsettled() > 0
 }
 
-// Recall withdraws the rows of unavailable topics and returns their number.
-func (w *Window) Recall() int {
-	n := w.Shared.Publisher.Recall()
+// DiscardQueued withdraws the rows of unavailable topics and returns their number.
+func (w *Window) DiscardQueued() int {
+	n := w.Shared.Publisher.DiscardQueued()
 	w.unsent += n
 	return n
 }

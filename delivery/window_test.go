@@ -51,13 +51,13 @@ func (b *broker) Wake() <-chan struct{}   { return nil }
 func (b *broker) Waiting() map[string]int { return nil }
 func (b *broker) Revalidate()             {}
 func (b *broker) FreeBytes() int64        { return 2 << 20 }
-func (b *broker) Recall() int             { return 0 }
+func (b *broker) DiscardQueued() int      { return 0 }
 
 // acker forwards outcomes to the window, as a session does.
 type acker struct{ *Window }
 
-func (a acker) Acked(token uint64, err error)         { a.Complete(token, err) }
-func (acker) Save(token uint64, to *checkpoint.Saved) {}
+func (a acker) Acked(token uint64, err error)          { a.Complete(token, err) }
+func (acker) Save(token uint64, to *checkpoint.Record) {}
 
 func TestAcknowledgementDoesNotAllocate(t *testing.T) {
 	w := &Window{Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 128, Settles: true})}

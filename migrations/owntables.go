@@ -66,11 +66,11 @@ func planRefusal(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Ste
 	}
 
 	relay := o.relay(conn)
-	_, letters, err := relay.ReadAttributes(ctx, conn)
+	_, deadLetters, err := relay.ReadAttributes(ctx, conn)
 	if err != nil {
 		return step, err
 	}
-	if !table.DeadLetterNameTaken(letters) {
+	if !table.DeadLetterNameTaken(deadLetters) {
 		return step, nil
 	}
 

@@ -185,16 +185,16 @@ func TestUniqueRowIDOfDeadLetters(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		letters := all[4]
+		deadLetters := all[4]
 		current := all[5]
 		if strings.Contains(current.SQL, "create unique index") != unique || strings.Contains(current.SQL, "if false") {
 			t.Errorf("with the event id %s, want a unique index (%t) and no constant condition:\n%s", eventID, unique, current.SQL)
 		}
 
 		db := database(t)
-		db.Exec(t, "create table outbox (id bigint, event_id uuid);"+letters.SQL+loadReleased(t, current.Name+".sql", o).SQL)
+		db.Exec(t, "create table outbox (id bigint, event_id uuid);"+deadLetters.SQL+loadReleased(t, current.Name+".sql", o).SQL)
 		want := db.Catalog(t)
-		db.Exec(t, "drop table outbox_dead_letter;"+letters.SQL+current.SQL)
+		db.Exec(t, "drop table outbox_dead_letter;"+deadLetters.SQL+current.SQL)
 		harness.SameCatalog(t, db.Catalog(t), want)
 	}
 }

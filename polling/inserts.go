@@ -24,9 +24,9 @@ const (
 	minLockedDelay = 100 * time.Millisecond
 	maxLockedDelay = 5 * time.Second
 
-	// lockPatience is how long a table may be locked before that is reported. A poll on a dedicated
+	// lockTolerance is how long a table may be locked before that is reported. A poll on a dedicated
 	// connection waits as long.
-	lockPatience = 2 * time.Second
+	lockTolerance = 2 * time.Second
 )
 
 // announcedRows passes the rows that are read to the comparison with the pool's slot.
@@ -98,7 +98,7 @@ func (s *session) postponeIfLocked(began time.Time, err error) bool {
 		s.lockedSince = began
 	}
 
-	if lasting := locked && time.Since(s.lockedSince) >= lockPatience; lasting != s.source.State().locked {
+	if lasting := locked && time.Since(s.lockedSince) >= lockTolerance; lasting != s.source.State().locked {
 		s.source.update(func(st *State) { st.locked = lasting })
 		if lasting {
 			s.log.Warn("publishing is blocked: another transaction has locked the table", "table", s.outbox.Table.String(),

@@ -37,7 +37,7 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 			Help: "1 while neither NOTIFY nor a slot wakes the polls, so that new rows wait for POLLING_INTERVAL."},
 			func() float64 {
 				st := s.State()
-				return delivery.Bit(st.Phase == PhasePolling && st.Deaf && !s.hosting.Woken())
+				return delivery.Bit(st.Phase == PhasePolling && st.NotListening && !s.hosting.Woken())
 			}))
 
 	return m

@@ -25,7 +25,7 @@ func (s *session) resume(ctx context.Context) error {
 }
 
 // RestoreCheckpoint adopts the checkpoint record of a table. In exactly-once, call it before Copy.
-func (s *Source) RestoreCheckpoint(table uint32, from checkpoint.Saved) {
+func (s *Source) RestoreCheckpoint(table uint32, from checkpoint.Record) {
 	s.Shared.Leadership.Carry(table, from.Unsettled)
 	s.record.Restore(from)
 }

@@ -103,7 +103,7 @@ func New(o Options) (*Relay, error) {
 		tasks.Pooled = &maintenance.Pooled{Copying: t.Pool().Copying, HasNewDeadLetters: r.source.watchDeadLetters()}
 	}
 
-	if o.Fleeting {
+	if o.Temporary {
 		tasks.DeadLetterTopic = "" // a temporary table has no dead letters
 	}
 	if !outbox.Shard.First() {
@@ -152,7 +152,7 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 	}
 
 	var buffer *settle.DeadLetterBuffer // nil: the relay halts at a poison row
-	if o.Relay.UsesDeadLetters() && !o.Fleeting {
+	if o.Relay.UsesDeadLetters() && !o.Temporary {
 		buffer = settle.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
 	}
 
@@ -177,11 +177,11 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 		Streams: src.mode != Polling, ExactlyOnce: src.guarantee.Transactional(), Discovered: o.Member.TableRemoved != nil,
 	}, o.Registry)
 	var tables delivery.Tables = src.tables
-	if o.Fleeting {
+	if o.Temporary {
 		tables = delivery.NoTables{}
 	}
 	src.shared = &delivery.Shared{
-		Outbox: outbox, Publisher: pub, Guarantee: src.guarantee, Tables: tables, Temporary: o.Fleeting,
+		Outbox: outbox, Publisher: pub, Guarantee: src.guarantee, Tables: tables, Temporary: o.Temporary,
 		DeadLetters: src.deadLetters, Isolation: src.isolation,
 		Metrics: delivery.NewMetrics(o.Registry, src.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log,
 	}
@@ -192,7 +192,7 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 		if err := src.enableStreaming(o, r.onRequest); err != nil {
 			return src, err
 		}
-		poll.Polled = src.keeper
+		poll.Polled = src.lifecycle
 	}
 
 	var err error
@@ -200,16 +200,16 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 	return src, err
 }
 
-// enableStreaming creates the keeper of the slot and the source that streams from it.
+// enableStreaming creates the controller of the slot and the source that streams from it.
 func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) (err error) {
-	s.keeper = slotlifecycle.New(slotlifecycle.Options{
+	s.lifecycle = slotlifecycle.New(slotlifecycle.Options{
 		Shared: s.shared, Names: s.slots.Names, ExistingRows: s.tables, TableRemoved: o.Member.TableRemoved, Registry: o.Registry,
 		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: s.mode == Auto,
 	})
-	s.pub.ReportPolledTo(s.keeper.Polled())
+	s.pub.ReportPolledTo(s.lifecycle.Polled())
 	s.wal, err = replication.New(replication.Options{
-		Config: o.Replication, Shared: s.shared, Keeper: s.keeper, Registry: o.Registry,
-		Sweep: o.Relay.SweepInterval, Owed: o.unsettledRows(), Patience: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
+		Config: o.Replication, Shared: s.shared, Lifecycle: s.lifecycle, Registry: o.Registry,
+		Sweep: o.Relay.SweepInterval, MaxUnsettled: o.unsettledRows(), SettleTimeout: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
 		HeldBytes: o.heldBytes(), OnTakeoverRequest: onTakeoverRequest,
 	})
 	return err

@@ -32,7 +32,7 @@ type Options struct {
 	KafkaOpts   []kgo.Opt             // optional; [sink.New] ignores or refuses those that would break the order of events
 	Trace       delivery.Trace        // optional
 	SettleRows  int                   // rows per UPDATE or DELETE in WAL mode; 0 selects the default
-	Fleeting    bool                  // the table is temporary: use no state table and no dead letters
+	Temporary   bool                  // the table is temporary: use no state table and no dead letters
 
 	// MemoryShares is the number of relays among which Relay.MemoryLimit is divided; 0 means 1.
 	MemoryShares int

@@ -46,8 +46,8 @@ func (s *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
 
 // guardBetweenSessions returns a function that runs the disk guard until its context is cancelled.
 func (s *sources) guardBetweenSessions() func(context.Context) error {
-	if s.keeper != nil {
-		return s.keeper.GuardBetweenSessions().Run
+	if s.lifecycle != nil {
+		return s.lifecycle.GuardBetweenSessions().Run
 	}
 
 	return func(ctx context.Context) error {

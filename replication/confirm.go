@@ -84,7 +84,7 @@ func (st *settling) approvalDue() time.Duration {
 // published again unless they were confirmed.
 func (st *settling) confirmsLazily() bool {
 	_, unsettled := st.tracker.SettledPosition()
-	return st.defersSettling() && unsettled <= st.progress.covered && !st.source.deletes() && !st.source.keeper.WALOnly()
+	return st.defersSettling() && unsettled <= st.progress.covered && !st.source.deletes() && !st.source.lifecycle.WALOnly()
 }
 
 // approve allows the stream to confirm the latest settled LSN, after storing it and checking that

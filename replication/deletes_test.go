@@ -23,8 +23,8 @@ func markingScope(deletes bool) (*scope, *checkpoint.Tracker) {
 	names := slot.NewNames("walrelay", "walrelay")
 	src := &Source{Outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
 	shared := &delivery.Shared{Outbox: &src.Outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
-	src.keeper = slotlifecycle.New(slotlifecycle.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
-	src.keeper.ObserveDeletes(deletes)
+	src.lifecycle = slotlifecycle.New(slotlifecycle.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
+	src.lifecycle.ObserveDeletes(deletes)
 	x := &scope{source: src, outbox: &src.Outbox, shared: shared, admission: delivery.Admission{HasState: true}}
 	return x, checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})
 }

@@ -23,8 +23,8 @@ func (r *streamedRow) isNoEvent() bool {
 	return r.fault == nil && (r.event == nil || r.event.Published)
 }
 
-// facts is what is known about a streamed row.
-type facts struct {
+// inputs is what is known about a streamed row.
+type inputs struct {
 	settled   bool // it is before the position up to which earlier sessions settled all rows
 	noEvent   bool // it belongs to another table, or was inserted as published
 	polled    bool // polling has published and settled it
@@ -45,7 +45,7 @@ const (
 	publishRow
 )
 
-func decide(f facts) decision {
+func decide(f inputs) decision {
 	switch {
 	case f.settled, f.noEvent, f.polled:
 		return skipRow
@@ -126,7 +126,7 @@ func (s *session) warnOfZeroTime() {
 
 // identify sets r.id and returns what is known about the row. It stops early for a row that needs
 // no action.
-func (s *session) identify(r *streamedRow) (f facts, err error) {
+func (s *session) identify(r *streamedRow) (f inputs, err error) {
 	begin := &s.txn.begin
 	f.settled = r.at.Before(s.resume.settled)
 	f.noEvent = r.isNoEvent()
@@ -166,7 +166,7 @@ func (s *session) identify(r *streamedRow) (f facts, err error) {
 	f.deletes = s.source.deletes()
 
 	// If an earlier stream has published and deleted the row, the overlap would blame its absence on the application.
-	ownDelete := f.published && f.deletes && !s.source.keeper.WALOnly()
+	ownDelete := f.published && f.deletes && !s.source.lifecycle.WALOnly()
 	if s.txn.copied && !ownDelete {
 		f.polled, err = s.overlap.WasPolled(r.event, r.id, r.at, begin, table)
 		// The overlap also knows the rows of the checkpoint record, but only in this process. Skipping one would remove it from the next record.
@@ -234,7 +234,7 @@ func (s *session) observe(ev *outbox.Event, token uint64) {
 func (s *session) Acked(token uint64, err error) {
 	if err == nil {
 		if committed, weight := s.probe.stop(token, s.tracker.InFlight() == 1); weight > 0 {
-			s.source.metrics.latency.observe(s.source.keeper.Clock().Since(time.Unix(0, committed)).Seconds(), weight)
+			s.source.metrics.latency.observe(s.source.lifecycle.Clock().Since(time.Unix(0, committed)).Seconds(), weight)
 		}
 	}
 

@@ -8,25 +8,25 @@ import (
 
 func TestDecide(t *testing.T) {
 	for name, c := range map[string]struct {
-		known facts
+		known inputs
 		want  decision
 	}{
-		"new":                               {facts{}, publishRow},
-		"new, with delete":                  {facts{deletes: true}, publishRow},
-		"settled":                           {facts{settled: true}, skipRow},
-		"not an event":                      {facts{noEvent: true}, skipRow},
-		"polled":                            {facts{polled: true}, skipRow},
-		"polled and listed":                 {facts{polled: true, published: true}, skipRow},
-		"polled before its key was blocked": {facts{polled: true, blocked: settle.Blocked}, skipRow},
-		"published":                         {facts{published: true}, settleRow},
-		"published, with delete":            {facts{published: true, deletes: true}, settleRow},
-		"published before a pause":          {facts{published: true, blocked: settle.Paused}, settleRow},
-		"discarded":                         {facts{discarded: true}, settleRow},
-		"discarded, with a blocked key":     {facts{discarded: true, blocked: settle.Blocked}, settleRow},
-		"discarded, with delete":            {facts{discarded: true, deletes: true}, skipRow},
-		"discarded and listed, with delete": {facts{discarded: true, published: true, deletes: true}, skipRow},
-		"blocked key":                       {facts{blocked: settle.Blocked}, blockRow},
-		"paused topic":                      {facts{blocked: settle.Paused}, blockRow},
+		"new":                               {inputs{}, publishRow},
+		"new, with delete":                  {inputs{deletes: true}, publishRow},
+		"settled":                           {inputs{settled: true}, skipRow},
+		"not an event":                      {inputs{noEvent: true}, skipRow},
+		"polled":                            {inputs{polled: true}, skipRow},
+		"polled and listed":                 {inputs{polled: true, published: true}, skipRow},
+		"polled before its key was blocked": {inputs{polled: true, blocked: settle.Blocked}, skipRow},
+		"published":                         {inputs{published: true}, settleRow},
+		"published, with delete":            {inputs{published: true, deletes: true}, settleRow},
+		"published before a pause":          {inputs{published: true, blocked: settle.Paused}, settleRow},
+		"discarded":                         {inputs{discarded: true}, settleRow},
+		"discarded, with a blocked key":     {inputs{discarded: true, blocked: settle.Blocked}, settleRow},
+		"discarded, with delete":            {inputs{discarded: true, deletes: true}, skipRow},
+		"discarded and listed, with delete": {inputs{discarded: true, published: true, deletes: true}, skipRow},
+		"blocked key":                       {inputs{blocked: settle.Blocked}, blockRow},
+		"paused topic":                      {inputs{blocked: settle.Paused}, blockRow},
 	} {
 		if got := decide(c.known); got != c.want {
 			t.Errorf("%s: got decision %d, want %d", name, got, c.want)

@@ -17,7 +17,7 @@ import (
 type timedSession struct{ *session }
 
 func newTimedSession(tb testing.TB) timedSession {
-	x := &session{scope: &scope{source: &Source{keeper: new(slotlifecycle.Keeper)}}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
+	x := &session{scope: &scope{source: &Source{lifecycle: new(slotlifecycle.Controller)}}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
 	x.source.metrics = newMetrics(prometheus.NewRegistry(), x.source)
 	x.window = &delivery.Window{Tracker: x.tracker}
 	if err := x.tracker.Open(1, 1); err != nil {
@@ -67,7 +67,7 @@ func BenchmarkLatencyProbe(b *testing.B) {
 		token++
 		x.probe.start(token, committed)
 		if from, weight := x.probe.stop(token, x.tracker.InFlight() == 1); weight > 0 {
-			x.source.metrics.latency.observe(x.source.keeper.Clock().Since(time.Unix(0, from)).Seconds(), weight)
+			x.source.metrics.latency.observe(x.source.lifecycle.Clock().Since(time.Unix(0, from)).Seconds(), weight)
 		}
 	}
 }

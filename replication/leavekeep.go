@@ -28,9 +28,9 @@ const (
 	// keptPages is the number of pages that one statement reads, from all partitions together.
 	keptPages = 128
 
-	// The session restarts once a new walsender would have to reread at most rereadBytes, or after rereadPatience.
-	rereadBytes    = 16 << 20
-	rereadPatience = time.Minute
+	// The session restarts once a new walsender would have to reread at most rereadBytes, or after rereadTimeout.
+	rereadBytes   = 16 << 20
+	rereadTimeout = time.Minute
 )
 
 // keptRows marks the rows that keep has published. It has its own goroutine.
@@ -82,7 +82,7 @@ func (k *keptRows) markAll(ctx context.Context) error {
 	defer postgres.Close(conn.PgConn())
 
 	k.report("running write transactions to end")
-	if err := st.source.keeper.AwaitWriters(ctx, conn); err != nil { // keep may have streamed a commit that is not visible yet
+	if err := st.source.lifecycle.AwaitWriters(ctx, conn); err != nil { // keep may have streamed a commit that is not visible yet
 		return err
 	}
 	if err := k.markPages(ctx, conn); err != nil {
@@ -160,11 +160,11 @@ func (k *keptRows) awaitRestartLSN(ctx context.Context) error {
 	k.report("the slot to release the WAL of these updates")
 	defer k.report("")
 
-	for deadline := time.Now().Add(rereadPatience); k.progress.Marked > keptUpdates*sweepRows && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(rereadTimeout); k.progress.Marked > keptUpdates*sweepRows && time.Now().Before(deadline); {
 		if err := k.session.awaitServerCheck(ctx); err != nil {
 			return err
 		}
-		if status, _ := k.session.source.keeper.LastStatus(); slot.Lag(status.Current, status.Restart) <= rereadBytes {
+		if status, _ := k.session.source.lifecycle.LastStatus(); slot.Lag(status.Current, status.Restart) <= rereadBytes {
 			break
 		}
 	}

@@ -4,7 +4,7 @@ import "walrelay/checkpoint"
 
 // These properties depend on the delivery guarantee, the presence of walrelay_state and RELAY_AFTER_PUBLISH.
 
-// settles reports whether published rows are marked or deleted. Keeper.WALOnly tells whether the table can replace the slot.
+// settles reports whether published rows are marked or deleted. Controller.WALOnly tells whether the table can replace the slot.
 func (src *Source) settles() bool { return src.Outbox.AfterPublish != checkpoint.Keep }
 
 // deletes reports whether published rows are removed.

@@ -111,9 +111,9 @@ func (st *settling) advanceProgress(ctx context.Context, conn *pgx.Conn, settled
 	progress := state.Progress{
 		Settled:   settled,
 		Published: later(st.resume.published, published),
-		Process:   st.source.keeper.Process(),
+		Process:   st.source.lifecycle.Process(),
 	}
-	return st.source.stateTable.AdvanceProgress(ctx, conn, progress, st.source.keeper.StreamName(), durable)
+	return st.source.stateTable.AdvanceProgress(ctx, conn, progress, st.source.lifecycle.StreamName(), durable)
 }
 
 // restartIfClaimable ends a session that could not claim the progress row, once that is possible.
@@ -165,7 +165,7 @@ func (st *settling) recordDeleted(ctx context.Context, pending []checkpoint.Pend
 	var rows []checkpoint.Row
 	_, next := st.tracker.PublishedPosition()
 	for _, p := range pending {
-		if !p.Parked && p.Token >= next && p.Token > st.progress.listed {
+		if !p.DeadLettered && p.Token >= next && p.Token > st.progress.listed {
 			rows = append(rows, p.Row)
 			st.progress.listed = p.Token
 		}

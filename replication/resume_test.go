@@ -36,16 +36,16 @@ func TestPlanResume(t *testing.T) {
 	superseded.superseded = true
 	replaying := previous(earlier, 400)
 	replaying.resumed = at(250)
-	type change = func(*checkpoint.Saved)
+	type change = func(*checkpoint.Record)
 
-	record := func(changes ...change) *checkpoint.Saved {
-		r := &checkpoint.Saved{Timeline: 1, Source: 5, Position: checkpoint.Point{End: 200}, Ahead: []checkpoint.Pending{a, b, a}}
+	record := func(changes ...change) *checkpoint.Record {
+		r := &checkpoint.Record{Timeline: 1, Source: 5, Position: checkpoint.Point{End: 200}, Ahead: []checkpoint.Pending{a, b, a}}
 		for _, change := range changes {
 			change(r)
 		}
 		return r
 	}
-	stamped := func(started time.Time) change { return func(r *checkpoint.Saved) { r.Server = serverStamp(started) } }
+	stamped := func(started time.Time) change { return func(r *checkpoint.Record) { r.Server = serverStamp(started) } }
 
 	for _, c := range []struct {
 		name               string
@@ -80,16 +80,16 @@ func TestPlanResume(t *testing.T) {
 		{"exactly-once, restore", resumeInput{stored: stored("other", 150, 0), record: record()}, 150, 0, false},
 		{"exactly-once, state just created", resumeInput{stored: stored("", 0, 0), record: record(stamped(running))}, 100, 200, true},
 		{"exactly-once, record of the first release",
-			resumeInput{stored: stored("", 0, 0), record: record(func(r *checkpoint.Saved) { r.Position.XID = 9 })}, 100, 200, true},
+			resumeInput{stored: stored("", 0, 0), record: record(func(r *checkpoint.Record) { r.Position.XID = 9 })}, 100, 200, true},
 		{"exactly-once without state", resumeInput{previous: previous(running, 400), record: record(stamped(running))}, 100, 200, true},
 		{"exactly-once without state, restart or restore", resumeInput{record: record(stamped(earlier))}, 100, 0, false},
 		{"exactly-once without state, restart with a note", resumeInput{record: record(stamped(earlier)), recorded: 200}, 200, 0, true},
 		{"exactly-once without state, restore with a note", resumeInput{record: record(stamped(earlier)), recorded: 150}, 150, 0, false},
 		{"exactly-once without state, forged note", resumeInput{record: record(stamped(earlier)), recorded: 900}, 201, 0, true},
-		{"exactly-once without state, other timeline", resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) { r.Timeline = 2 })}, 100, 0, false},
+		{"exactly-once without state, other timeline", resumeInput{record: record(stamped(running), func(r *checkpoint.Record) { r.Timeline = 2 })}, 100, 0, false},
 		{"exactly-once without state, past the WAL",
-			resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) { r.SetPosition(at(1001)) })}, 100, 0, false},
-		{"exactly-once without state, other publication", resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) {
+			resumeInput{record: record(stamped(running), func(r *checkpoint.Record) { r.SetPosition(at(1001)) })}, 100, 0, false},
+		{"exactly-once without state, other publication", resumeInput{record: record(stamped(running), func(r *checkpoint.Record) {
 			r.SetPosition(outbox.Position{LSN: 200, Ordinal: 3})
 			r.Source++
 		})}, 100, 0, false},

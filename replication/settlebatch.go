@@ -73,7 +73,7 @@ func (st *settling) checkBatch(ctx context.Context, batch []checkpoint.Pending) 
 }
 
 func hasDeadLetters(rows []checkpoint.Pending) bool {
-	return slices.ContainsFunc(rows, func(p checkpoint.Pending) bool { return p.Parked })
+	return slices.ContainsFunc(rows, func(p checkpoint.Pending) bool { return p.DeadLettered })
 }
 
 // changeRows runs the statements of a batch, and sets pass.outcomes.
@@ -143,7 +143,7 @@ func (st *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []settl
 		settled++
 	}
 
-	st.source.keeper.ObserveDeletes(deleted)
+	st.source.lifecycle.ObserveDeletes(deleted)
 	st.shared.Metrics.Settled.Add(float64(settled))
 	return settled, nil
 }
@@ -168,7 +168,7 @@ func (st *settling) blamesApplication(live bool) bool {
 // resolveIfDeadLettered lets the published position pass a locked row whose dead letter is written. A new session ignores
 // the position of a dead letter that is older than the stored progress, so that progress has to cover it.
 func (st *settling) resolveIfDeadLettered(p checkpoint.Pending) {
-	if p.Parked && st.defersSettling() && !st.shared.DeadLetters.Buffer.Contains(p.Row) {
+	if p.DeadLettered && st.defersSettling() && !st.shared.DeadLetters.Buffer.Contains(p.Row) {
 		st.tracker.DeadLetterWritten(p.Token)
 	}
 }

@@ -39,7 +39,7 @@ func (s *session) drain(limit time.Duration) error {
 	}
 
 	var err error
-	for s.recall(); err == nil && !s.drained(); s.recall() {
+	for s.discardQueued(); err == nil && !s.drained(); s.discardQueued() {
 		s.signals.interrupted.Store(false)
 		if failure := s.failure(); failure != nil && !s.haltsAtRejection() {
 			err = failure
@@ -74,9 +74,9 @@ func (s *session) drain(limit time.Duration) error {
 	return errors.Join(err, s.closeStream())
 }
 
-// recall withdraws events that are queued for unavailable topics. The next session resends them.
-func (s *session) recall() {
-	if n := s.window.Recall(); n > 0 {
+// discardQueued withdraws events that are queued for unavailable topics. The next session resends them.
+func (s *session) discardQueued() {
+	if n := s.window.DiscardQueued(); n > 0 {
 		s.log.Info("stopping without publishing events for unavailable topics", "events", n)
 	}
 }
@@ -134,7 +134,7 @@ func (s *session) endCopy(patience time.Duration) error {
 // advisory lock and the slot from the next leader.
 func (s *session) releaseWalsender(ctx context.Context, conn *pgx.Conn) {
 	if !s.shutdown.copyDone && ctx.Err() == nil && !s.wire.Ended() {
-		_ = s.endCopy(busyPatience) // the session already has its result
+		_ = s.endCopy(busyTimeout) // the session already has its result
 	}
 	if !s.shutdown.unanswered {
 		return
@@ -172,8 +172,8 @@ const (
 	catchUpBytes = 1 << 20               // a larger backlog is left to the next relay
 
 	// A walsender that is busy with a large transaction is not waited for.
-	busySilence  = time.Second            // it has sent nothing for this long, although it has WAL to send
-	busyPatience = 250 * time.Millisecond // it is still far behind after this long
+	busySilence = time.Second            // it has sent nothing for this long, although it has WAL to send
+	busyTimeout = 250 * time.Millisecond // it is still far behind after this long
 )
 
 // catchingUp reports whether a relay that is shutting down should keep reading, because it can soon
@@ -233,7 +233,7 @@ func (s *session) confirmOwnWrites() {
 func (s *session) idleTo(lsn pglogrepl.LSN, deadline time.Time) bool {
 	for began := time.Now(); s.tracker.Confirmable() < lsn; {
 		at := s.tracker.Confirmable()
-		if time.Since(began) > busyPatience && (at < s.shutdown.target || slot.Lag(lsn, at) > catchUpBytes) {
+		if time.Since(began) > busyTimeout && (at < s.shutdown.target || slot.Lag(lsn, at) > catchUpBytes) {
 			return false
 		}
 		if time.Now().After(deadline) || s.wire.SetReadDeadline(time.Now().Add(finalPause)) != nil {

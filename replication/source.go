@@ -7,7 +7,7 @@
 // SQL connection, on which it settles rows and monitors the server. If either fails, both end, and
 // the next session starts with new connections, a new decoder and a new tracker.
 //
-// The slot belongs to package handover. A session gets it from there, ready to be streamed from, and
+// The slot belongs to package slotlifecycle. A session gets it from there, ready to be streamed from, and
 // never creates, drops or replaces it.
 //
 // Outside programs need only Config. The other exports serve the relay itself.
@@ -36,17 +36,17 @@ import (
 
 // Options configure a Source.
 type Options struct {
-	Config   Config
-	Shared   *delivery.Shared
-	Keeper   *slotlifecycle.Keeper // provides the slot
-	Registry prometheus.Registerer
+	Config    Config
+	Shared    *delivery.Shared
+	Lifecycle *slotlifecycle.Controller // provides the slot
+	Registry  prometheus.Registerer
 
 	// OnTakeoverRequest, if set, is the OnRequest of a standby's leader.Lock.
 	OnTakeoverRequest func() bool
 
-	Sweep    time.Duration // interval of the reconciliation scan; 0 disables it
-	Owed     int           // how many published rows may wait to be marked or deleted
-	Patience time.Duration // how long a stopping relay keeps settling those rows
+	Sweep         time.Duration // interval of the reconciliation scan; 0 disables it
+	MaxUnsettled  int           // how many published rows may wait to be marked or deleted
+	SettleTimeout time.Duration // how long a stopping relay keeps settling those rows
 
 	SettleRows int // rows per settle batch; 0 uses the default
 	HeldBytes  int // memory for transactions that PostgreSQL sends while they are in progress
@@ -57,7 +57,7 @@ type Source struct {
 	cfg               Config
 	Outbox            table.Outbox
 	Shared            *delivery.Shared
-	keeper            *slotlifecycle.Keeper
+	lifecycle         *slotlifecycle.Controller
 	stateTable        state.Table
 	metrics           *metrics
 	onTakeoverRequest func() bool
@@ -87,11 +87,11 @@ type Source struct {
 
 // State is a snapshot of the source for readiness checks and metrics.
 type State struct {
-	Phase Phase
-	Since time.Time
-	Heard time.Time // when the last message arrived from the server
-	told  time.Time // when the last status update was sent
-	full  bool      // the in-flight limit is reached, so the stream is not being read
+	Phase        Phase
+	Since        time.Time
+	LastMessage  time.Time // when the last message arrived from the server
+	statusSentAt time.Time // when the last status update was sent
+	full         bool      // the in-flight limit is reached, so the stream is not being read
 
 	received pglogrepl.LSN // as of Told
 	tracker  *checkpoint.Tracker
@@ -110,14 +110,14 @@ const (
 
 // New validates the options and returns a Source. It opens no connection.
 func New(o Options) (*Source, error) {
-	if o.Shared == nil || o.Keeper == nil {
+	if o.Shared == nil || o.Lifecycle == nil {
 		return nil, errors.New("a replication source runs only inside a relay: use relay.New")
 	}
 
 	src := &Source{
-		cfg: o.Config, Outbox: *o.Shared.Outbox, Shared: o.Shared, keeper: o.Keeper, stateTable: state.For(o.Shared.Outbox),
+		cfg: o.Config, Outbox: *o.Shared.Outbox, Shared: o.Shared, lifecycle: o.Lifecycle, stateTable: state.For(o.Shared.Outbox),
 		onTakeoverRequest: o.OnTakeoverRequest,
-		sweep:             o.Sweep, maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
+		sweep:             o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}
 	src.timeout.value = minSenderTimeout
 	src.next.discarded = make(map[checkpoint.Row]bool)
@@ -163,7 +163,7 @@ func (src *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) 
 // Received returns the LSN up to which the stream had been read at a recent time.
 func (src *Source) Received() (pglogrepl.LSN, time.Time) {
 	current := src.state.Load()
-	return current.received, current.told
+	return current.received, current.statusSentAt
 }
 
 // State returns the current state.
@@ -207,10 +207,10 @@ func (src *Source) Ready() error {
 	case PhaseStandby, PhaseCopying:
 		return nil
 	case PhaseStreaming:
-		if silent := now.Sub(current.told); silent > src.cfg.StatusInterval+walsender.WriteTimeout {
+		if silent := now.Sub(current.statusSentAt); silent > src.cfg.StatusInterval+walsender.WriteTimeout {
 			return fmt.Errorf("no status update was sent to PostgreSQL for %v", silent.Round(time.Second))
 		}
-		if silent := now.Sub(current.Heard); silent > 2*minSenderTimeout && !current.full {
+		if silent := now.Sub(current.LastMessage); silent > 2*minSenderTimeout && !current.full {
 			return fmt.Errorf("no message from PostgreSQL for %v", silent.Round(time.Second))
 		}
 		return nil

@@ -67,7 +67,7 @@ func (su *startup) open(ctx context.Context) (err error) {
 		}
 	}
 
-	su.handover, err = su.source.keeper.Start(ctx,
+	su.handover, err = su.source.lifecycle.Start(ctx,
 		slotlifecycle.Leader{SQL: su.sql, Repl: su.repl, Info: su.info, OnSnapshot: func() { su.source.setPhase(PhaseCopying) }})
 	if err != nil {
 		return err
@@ -87,12 +87,12 @@ func (su *startup) open(ctx context.Context) (err error) {
 // readFormerDeadLetters shows a relay that halts what its predecessors have left in the dead-letter table. Like any other
 // relay, it must resume after the last dead letter, and skip the completed ones that the slot replays.
 func (su *startup) readFormerDeadLetters(ctx context.Context) error {
-	letters := su.shared.DeadLetters
+	deadLetters := su.shared.DeadLetters
 	store := deadletter.For(su.outbox)
-	if letters.Buffer != nil || su.shared.Temporary {
+	if deadLetters.Buffer != nil || su.shared.Temporary {
 		return nil
 	}
-	letters.ClearFormer()
+	deadLetters.ClearFormer()
 	readable, err := store.MayHaveReadableRows(ctx, su.sql)
 	if err != nil {
 		return err
@@ -115,9 +115,9 @@ func (su *startup) readFormerDeadLetters(ctx context.Context) error {
 		return err
 	}
 
-	letters.ReserveMemory(0, survey.Remembered())
+	deadLetters.ReserveMemory(0, survey.Remembered())
 	completed, omitted, err := store.Completed(ctx, su.sql, *schema, survey)
-	letters.SetFormer(schema.Writes, delivery.Known{Completed: completed, Omitted: []deadletter.Omitted{omitted}})
+	deadLetters.SetFormer(schema.Writes, delivery.Known{Completed: completed, Omitted: []deadletter.Omitted{omitted}})
 	return err
 }
 
@@ -164,7 +164,7 @@ func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 	}
 
 	s.tracker = checkpoint.NewTracker(checkpoint.Options{
-		Rows: rows, Window: window, Start: su.origin.confirmed, Settles: su.source.settles(), Place: su.resume.settled, Strict: su.listsSettledRows(),
+		Rows: rows, Window: window, Start: su.origin.confirmed, Settles: su.source.settles(), StartPosition: su.resume.settled, Strict: su.listsSettledRows(),
 	})
 	s.window = &delivery.Window{Tracker: s.tracker, Shared: su.shared, Acker: s, Wait: s.wait}
 
@@ -175,7 +175,7 @@ func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 	s.approval.watermark.Store(new(s.tracker.Watermark()))
 	s.signals.room = s.tracker.NewWaiter()
 	s.signals.wake = make(chan struct{}, 1)
-	s.feedback.trusted.Store(true) // the keeper has just checked the publication
+	s.feedback.trusted.Store(true) // the controller has just checked the publication
 	su.shared.DeadLetters.Buffer.SetRowEncoder(s.decoder.TextRecord)
 	s.window.EnableResend(delivery.ResendOptions{CheckLease: s.checkLease, EncodeRow: s.decoder.TextRecord})
 	s.updates.wanted.Store(true)
@@ -197,7 +197,7 @@ func (su *startup) newDecoder() *decoder.Decoder {
 	d.In(su.info.Definition.Zone)
 
 	if prefix := su.outbox.MessagePrefix; prefix != "" {
-		d.ReadMessages(prefix, su.info.Columns, table.MessageIDLimit(su.info.Model.Keys.Witness))
+		d.ReadMessages(prefix, su.info.Columns, table.MessageIDLimit(su.info.Model.Keys.SecondaryKey))
 		d.SetMessageOptions(su.slot.Messages)
 	}
 

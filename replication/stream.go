@@ -24,8 +24,8 @@ func (s *session) stream(abortCtx context.Context) error {
 	s.source.update(func(next *State) {
 		next.Phase = PhaseStreaming
 		next.Since = now
-		next.Heard = now
-		next.told = now
+		next.LastMessage = now
+		next.statusSentAt = now
 		next.tracker = s.tracker
 	})
 
@@ -87,7 +87,7 @@ func (s *session) haltsAtRejection() bool {
 // either connection fails.
 func (s *session) awaitInFlight() {
 	drained := func() bool {
-		s.window.Recall() // events queued for unavailable topics were never sent
+		s.window.DiscardQueued() // events queued for unavailable topics were never sent
 		return s.window.Drained()
 	}
 	for !drained() && s.signals.sqlFailure.Load() == nil && !s.wire.Ended() {

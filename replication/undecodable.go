@@ -17,7 +17,7 @@ import (
 // streamError classifies an error with which the server has ended the stream.
 func (s *session) streamError(err error) error {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
-	recoverable := s.admission.HasState && !s.source.keeper.WALOnly()
+	recoverable := s.admission.HasState && !s.source.lifecycle.WALOnly()
 	skip := func(cause string, to pglogrepl.LSN) error {
 		return &slotlifecycle.Undecodable{Gap: state.Gap{Cause: cause, To: to}, ServerStarted: s.origin.serverStarted, Err: err}
 	}
@@ -41,7 +41,7 @@ func (s *session) streamError(err error) error {
 			Err:    err,
 		}
 	case pg.Code == pgerrcode.UndefinedObject && recoverable: // the publication did not exist at that LSN
-		if to, maySkip := s.source.keeper.PublicationStart(); maySkip {
+		if to, maySkip := s.source.lifecycle.PublicationStart(); maySkip {
 			return skip(state.CausePublication, to)
 		}
 	}
@@ -56,7 +56,7 @@ func (s *session) encodingRemedy(to pglogrepl.LSN) string {
 	}
 
 	skip := fmt.Sprintf("stop the relays and run %s --to %v to skip its transaction and all other unpublished events before that LSN (%s)",
-		s.outbox.Command("slot advance"), to, s.source.keeper.SkipCost())
+		s.outbox.Command("slot advance"), to, s.source.lifecycle.SkipCost())
 	if s.source.settles() && !s.shared.LeavingKeep() {
 		return skip + "; the next relay publishes the pending rows from the table"
 	}
@@ -72,7 +72,7 @@ func (s *session) drainBefore(u *slotlifecycle.Undecodable) error {
 	err := s.drain(drainTimeout)
 	u.Gap.From = s.tracker.Confirmable()
 	if s.tracker.InFlight() == 0 && s.tracker.Unsettled() == 0 && u.Gap.From < u.Gap.To {
-		s.source.keeper.Skip(u)
+		s.source.lifecycle.Skip(u)
 	}
 	return errors.Join(u, err)
 }

@@ -2,8 +2,8 @@ package router
 
 import "walrelay/outbox"
 
-// A Letter describes why an event was dead-lettered. Unknown fields are empty.
-type Letter struct {
+// A DeadLetter describes why an event was dead-lettered. Unknown fields are empty.
+type DeadLetter struct {
 	Reason   string // "poison", or "behind" if an earlier dead letter blocks its key
 	Topic    string // the intended topic
 	Code     string // machine-readable error code
@@ -11,13 +11,13 @@ type Letter struct {
 	Position string // the value of the position header
 }
 
-// SetAside resets rec and fills it with the copy of ev for the dead-letter topic. The record has
+// FillDeadLetter resets rec and fills it with the copy of ev for the dead-letter topic. The record has
 // the native format, plus the headers dead_letter_reason, dead_letter_topic, dead_letter_code and
 // dead_letter_error. An invalid headers column is ignored.
 //
 // If value is false, the payload and the writer's headers are left out and the header
 // dead_letter_value is "omitted".
-func (rec *Record) SetAside(topic string, ev *outbox.Event, l Letter, value bool) {
+func (rec *Record) FillDeadLetter(topic string, ev *outbox.Event, l DeadLetter, value bool) {
 	rec.Reset()
 	rec.Topic = topic
 	rec.reserve(ev)

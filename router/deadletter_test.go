@@ -8,21 +8,21 @@ import (
 )
 
 func TestDeadLetterRecord(t *testing.T) {
-	letter := Letter{Reason: "poison", Topic: "order events", Code: "unroutable", Error: "no legal name", Position: "00000001/0000000000000002/00000003"}
+	letter := DeadLetter{Reason: "poison", Topic: "order events", Code: "unroutable", Error: "no legal name", Position: "00000001/0000000000000002/00000003"}
 	const fixed = `event_id="00000000-0000-0000-0000-000000000000" event_type="created" aggregate_type="Order" aggregate_id="42" `
 	const noted = `position="00000001/0000000000000002/00000003" dead_letter_reason="poison" dead_letter_topic="order ` +
 		`events" dead_letter_code="unroutable" dead_letter_error="no legal name"`
 
 	for _, c := range []struct {
 		name, headers string
-		letter        Letter
+		letter        DeadLetter
 		value         bool
 		want          string
 	}{
 		{"all", `{"traceparent": "00-ab"}`, letter, true, fixed + noted + ` traceparent="00-ab"`},
 		{"invalid headers", `{"a": "b", 1}`, letter, true, fixed + noted},
 		{"without value", `{"traceparent": "00-ab"}`, letter, false, fixed + noted + ` dead_letter_value="omitted"`},
-		{"behind", ``, Letter{Reason: "behind"}, true, fixed + `dead_letter_reason="behind"`},
+		{"behind", ``, DeadLetter{Reason: "behind"}, true, fixed + `dead_letter_reason="behind"`},
 	} {
 		ev := outbox.Event{
 			AggregateType: []byte("Order"),
@@ -34,7 +34,7 @@ func TestDeadLetterRecord(t *testing.T) {
 		}
 
 		var rec Record
-		rec.SetAside("dead", &ev, c.letter, c.value)
+		rec.FillDeadLetter("dead", &ev, c.letter, c.value)
 		var got []string
 		for _, h := range rec.Headers {
 			got = append(got, h.Key+"="+quoted(h.Value))

@@ -42,7 +42,7 @@ SELECT NOT EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relna
 func (p *Pipeline) reportRemoval() {
 	s := p.current.Load().relay.Status()
 	var deadLetters int64
-	for _, group := range s.Aside {
+	for _, group := range s.DeadLetters {
 		deadLetters += group.Rows
 	}
 

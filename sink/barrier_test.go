@@ -78,7 +78,7 @@ func TestFormerLeaderCannotMislead(t *testing.T) {
 						k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.EndTxn}, Err: kerr.UnknownServerError, Count: 1})
 					}
 					r.produceFor(t, to, token, "events")
-					r.Hurry()
+					r.SendNow()
 					to.wait(t, int(token))
 				}
 

@@ -42,12 +42,12 @@ func TestLastCheckpointIsFound(t *testing.T) {
 	}
 
 	r.produceFor(t, a, 1, topic)
-	r.Hurry()
+	r.SendNow()
 	a.wait(t, 1)
 
 	for token := uint64(1); token <= 30; token++ {
 		neighbour.produceFor(t, b, token, topic)
-		neighbour.Hurry()
+		neighbour.SendNow()
 		b.wait(t, int(token))
 	}
 

@@ -29,13 +29,13 @@ func TestForgottenProducerCommitsAllOrNothing(t *testing.T) {
 		}
 	}
 
-	r := startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second }) // Hurry commits both events together
+	r := startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second }) // SendNow commits both events together
 	r.resume(t, "shard")
 	publish := func(first uint64) error {
 		to := &saver{acks: newAcks()}
 		r.produceFor(t, to, first, busy)
 		r.produceFor(t, to, first+1, quiet)
-		r.Hurry()
+		r.SendNow()
 		to.wait(t, 2)
 		return to.result(first + 1)
 	}
@@ -107,7 +107,7 @@ func TestUnconfirmedCommitTimesOut(t *testing.T) {
 
 				to := &saver{acks: newAcks()}
 				r.produceFor(t, to, 1, "events")
-				r.Hurry()
+				r.SendNow()
 				began := time.Now()
 				to.wait(t, 1)
 				if err := to.result(1); err == nil || Classify(err) != Session || !strings.Contains(err.Error(), "did not confirm it within 30s") {
@@ -123,7 +123,7 @@ func TestUnconfirmedCommitTimesOut(t *testing.T) {
 				}
 
 				r.produceFor(t, to, 2, "events")
-				r.Hurry()
+				r.SendNow()
 				to.wait(t, 2)
 				if err := to.result(2); err != nil {
 					t.Errorf("the next session cannot commit: %v", err)

@@ -81,7 +81,7 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 		p.ages.remove(slot)
 		t.inFlight.Add(-1)
 		p.removeOutstanding()
-		notify(p.wake) // the caller may be waiting to discard the requeued record with Recall
+		notify(p.wake) // the caller may be waiting to discard the requeued record with DiscardQueued
 	} else {
 		e.report(err)
 	}

@@ -52,7 +52,7 @@ func startEventStreamOn(t *testing.T, k *kafka, change func(*Config), opts ...kg
 func (s *eventStream) publish() error {
 	s.last++
 	s.produceFor(s.t, s.to, s.last, "events")
-	s.Hurry()
+	s.SendNow()
 	s.to.wait(s.t, int(s.last))
 	return s.to.result(s.last)
 }
@@ -164,7 +164,7 @@ func TestCommitOnBrokenConnection(t *testing.T) {
 	for token := uint64(1); token <= 3; token++ {
 		breaks.Store(1)
 		r.produceFor(t, to, token, topic)
-		r.Hurry()
+		r.SendNow()
 		if failed := to.wait(t, int(token)); len(failed) > 0 {
 			t.Fatal(failed)
 		}

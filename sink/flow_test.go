@@ -104,9 +104,9 @@ func (p *timedProducer) produce(bytes int) {
 	}
 }
 
-// hurry calls Hurry. If only the client lingers, Hurry does nothing, so it flushes the client instead.
+// hurry calls SendNow. If only the client lingers, SendNow does nothing, so it flushes the client instead.
 func (p *timedProducer) hurry() {
-	p.Hurry()
+	p.SendNow()
 	if p.cfg.Linger == 0 {
 		_ = p.Flush(p.canceled)
 	}

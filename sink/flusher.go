@@ -80,8 +80,8 @@ func (f *flusher) run(ctx context.Context) error {
 	}
 }
 
-// hurry flushes now, or as soon as that would not lengthen a broker's queue.
-func (f *flusher) hurry() {
+// sendNow flushes now, or as soon as that would not lengthen a broker's queue.
+func (f *flusher) sendNow() {
 	if !f.enabled() {
 		return
 	}

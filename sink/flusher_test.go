@@ -126,13 +126,13 @@ func TestLinger(t *testing.T) {
 
 				// The first record loads the topic. It can be sent before its linger has ended, and the
 				// next record then shares that deadline. The second flush clears it.
-				wait(p.Hurry)
-				wait(p.Hurry)
+				wait(p.SendNow)
+				wait(p.SendNow)
 
 				if got := wait(func() {}); got != c.unhurried {
 					t.Errorf("a record lingered for %v, want %v", got, c.unhurried)
 				}
-				if got := wait(p.Hurry); got != c.hurried {
+				if got := wait(p.SendNow); got != c.hurried {
 					t.Errorf("a hurried record lingered for %v, want %v", got, c.hurried)
 				}
 			})
@@ -148,7 +148,7 @@ func TestRestOfLargeTransactionWaitsOnlyForLinger(t *testing.T) {
 		for range 4 {
 			p.produce(10_000)
 		}
-		p.Hurry()
+		p.SendNow()
 		p.awaitOutstanding(0)
 	}}
 
@@ -259,7 +259,7 @@ func TestFlushAndCloseAreNotHeld(t *testing.T) {
 				before := p.model.requests()
 				for range 2 {
 					p.produce(1)
-					p.Hurry()
+					p.SendNow()
 					time.Sleep(ms)
 				}
 

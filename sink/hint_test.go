@@ -94,7 +94,7 @@ func (s *hintedStream) mustPublishRecord(r router.Record) {
 		s.t.Fatal(err)
 	}
 
-	s.Hurry()
+	s.SendNow()
 	if failed := s.to.wait(s.t, int(s.last)); len(failed) > 0 {
 		s.t.Fatal(failed)
 	}
@@ -272,7 +272,7 @@ func TestEventsJoinDuringHint(t *testing.T) {
 					txs.fail(failure)
 				}
 				s.produceFor(t, s.to, 3, "events")
-				s.Hurry()
+				s.SendNow()
 				s.to.wait(t, 3)
 				if !errors.Is(s.to.result(2), failure) || !errors.Is(s.to.result(3), failure) {
 					t.Errorf("the events ended with %v and %v", s.to.result(2), s.to.result(3))

@@ -277,9 +277,9 @@ func (l *Lane) Waiting() (waiting map[string]int) {
 
 func (l *Lane) owns(e *Entry) bool { return e.lane == l }
 
-// Recall discards the queued records that Waiting counts, and returns their number. Their Ackers are
+// DiscardQueued discards the queued records that Waiting counts, and returns their number. Their Ackers are
 // not called.
-func (l *Lane) Recall() int { return l.discardQueued(l.Overdue()) }
+func (l *Lane) DiscardQueued() int { return l.discardQueued(l.Overdue()) }
 
 // discardQueued is like Producer.discardQueued.
 func (l *Lane) discardQueued(all bool) (records int) {

@@ -106,7 +106,7 @@ func TestLaneRecallsOnlyItsOwnRecords(t *testing.T) {
 	a.send("missing")
 	b.send("missing")
 	eventually(t, "the topic is reported", func() bool { return a.Waiting()["missing"] == 1 })
-	if n := a.Recall(); n != 1 || a.Outstanding() != 0 || a.Waiting() != nil || b.Outstanding() != 1 {
+	if n := a.DiscardQueued(); n != 1 || a.Outstanding() != 0 || a.Waiting() != nil || b.Outstanding() != 1 {
 		t.Fatalf("%d records were recalled, and the lanes have %d and %d", n, a.Outstanding(), b.Outstanding())
 	}
 

@@ -18,7 +18,7 @@ type deliveryMode interface {
 	run(ctx context.Context) error             // background work, until ctx is canceled
 	promise(e *Entry) func(*kgo.Record, error) // the entry's kgo completion callback
 	submit(e *Entry)                           // sends an accepted record without blocking
-	sendNow()                                  // implements Producer.Hurry
+	sendNow()                                  // implements Producer.SendNow
 	flush(ctx context.Context) error           // implements Producer.Flush
 
 	onClientLog(msg string, keyvals []any) // receives kgo's log entries above debug level
@@ -37,7 +37,7 @@ func (a atLeastOnce) maxBatchBytes() int32                    { return a.p.cfg.M
 func (atLeastOnce) collectors() []prometheus.Collector        { return nil }
 func (atLeastOnce) canQueue() bool                            { return true }
 func (a atLeastOnce) run(ctx context.Context) error           { return a.p.flusher.run(ctx) }
-func (a atLeastOnce) sendNow()                                { a.p.flusher.hurry() }
+func (a atLeastOnce) sendNow()                                { a.p.flusher.sendNow() }
 func (atLeastOnce) warnIfBlocked(context.Context)             {}
 func (atLeastOnce) promise(e *Entry) func(*kgo.Record, error) { return e.onProduced }
 

@@ -64,15 +64,15 @@ func TestPerKeyOrder(t *testing.T) {
 	}
 }
 
-// Lingering records share a batch until Hurry is called.
-func TestHurry(t *testing.T) {
+// Lingering records share a batch until SendNow is called.
+func TestSendNow(t *testing.T) {
 	sizes := make(batches, 1)
 	k := startFake(t, kfake.DefaultNumPartitions(1))
 	p := start(t, k, func(cfg *Config) { cfg.Linger = time.Second }, kgo.WithHooks(sizes), kgo.ProducerLinger(time.Minute))
 	p.send(0, "one", "k", "v")
 
-	for p.Outstanding() > 0 { // Hurry has no effect until kgo has loaded the topic
-		p.Hurry()
+	for p.Outstanding() > 0 { // SendNow has no effect until kgo has loaded the topic
+		p.SendNow()
 		time.Sleep(time.Millisecond)
 	}
 
@@ -83,7 +83,7 @@ func TestHurry(t *testing.T) {
 			p.send(token, "one", "k", "v")
 			token++
 		}
-		p.Hurry()
+		p.SendNow()
 		if got := <-sizes; got != want {
 			t.Errorf("a batch of %d records; want %d", got, want)
 		}

@@ -18,7 +18,7 @@ import (
 type queue struct {
 	mu          sync.Mutex
 	open        bool // Queue accepts records
-	firstLookup bool // the topic's first lookup is running; Waiting and Recall skip the entries
+	firstLookup bool // the topic's first lookup is running; Waiting and DiscardQueued skip the entries
 	entries     []*Entry
 
 	// After the broker has denied a write, one trial record tests whether that is fixed. It is sent
@@ -84,11 +84,11 @@ func (p *Producer) Queue(e *Entry, to Acker, token uint64) bool {
 	return true
 }
 
-// Recall discards the records queued for unavailable topics and returns their number. Their Ackers
+// DiscardQueued discards the records queued for unavailable topics and returns their number. Their Ackers
 // are not called.
-func (p *Producer) Recall() (records int) { return p.discardQueued(false) }
+func (p *Producer) DiscardQueued() (records int) { return p.discardQueued(false) }
 
-// discardQueued implements Recall. If all is set, it includes topics in their first lookup.
+// discardQueued implements DiscardQueued. If all is set, it includes topics in their first lookup.
 func (p *Producer) discardQueued(all bool) (records int) {
 	if p.waiting.Load() == 0 {
 		return 0

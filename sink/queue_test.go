@@ -144,7 +144,7 @@ func TestQueueFailsInOrderAfterTimeout(t *testing.T) {
 }
 
 // Recalled records are neither reported nor published.
-func TestRecall(t *testing.T) {
+func TestDiscardQueued(t *testing.T) {
 	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate = false })
@@ -159,7 +159,7 @@ func TestRecall(t *testing.T) {
 		}
 	}
 
-	if n := p.Recall(); n != 5 || p.Outstanding() != 0 || p.Waiting() != nil {
+	if n := p.DiscardQueued(); n != 5 || p.Outstanding() != 0 || p.Waiting() != nil {
 		t.Fatalf("recalled %d, %d are outstanding, %v wait", n, p.Outstanding(), p.Waiting())
 	}
 

@@ -43,20 +43,20 @@ func (txs *transactions) clientOptions() []kgo.Opt {
 // Resume first obtains a new producer epoch, which fences the previous leader and aborts its open
 // transaction. It reads the checkpoint afterwards, when no other producer can change it. That can
 // take long, so the caller must keep the lock's connection alive meanwhile.
-func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, error) {
+func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Record, error) {
 	waiting, stopWaiting := context.WithTimeout(ctx, resumeTimeout)
 	defer stopWaiting()
 
 	ts, ok := p.mode.(*transactions)
 	if !ok {
-		return checkpoint.Saved{}, errors.New("cannot resume: the producer is not transactional")
+		return checkpoint.Record{}, errors.New("cannot resume: the producer is not transactional")
 	}
 
 	select {
 	case ts.busy <- struct{}{}:
 		defer func() { <-ts.busy }()
 	case <-waiting.Done():
-		return checkpoint.Saved{}, fmt.Errorf("wait for the previous kafka transaction: %w", waiting.Err())
+		return checkpoint.Record{}, fmt.Errorf("wait for the previous kafka transaction: %w", waiting.Err())
 	}
 
 	ts.startSession(p.cfg.transactionalID(shard))
@@ -68,21 +68,21 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 
 	defer p.restoreSeeds(seeds)
 	if _, err := ts.fence(limited, seeds); err != nil {
-		return checkpoint.Saved{}, err
+		return checkpoint.Record{}, err
 	}
 	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
-		return checkpoint.Saved{}, fmt.Errorf("open the exactly-once checkpoint topic: %w", err)
+		return checkpoint.Record{}, fmt.Errorf("open the exactly-once checkpoint topic: %w", err)
 	}
 
 	value, err := p.readCheckpoint(ctx, p.client.Load(), ts.id())
 	if err != nil {
 		p.topics.get(checkpointTopic).info.Store(nil) // look it up again: it may have been deleted
-		return checkpoint.Saved{}, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
+		return checkpoint.Record{}, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
 	}
 
 	saved, err := parseCheckpoint(ts.id(), value)
 	if err != nil {
-		return checkpoint.Saved{}, fmt.Errorf("%w; %s", err, p.cfg.damagedCheckpointHint())
+		return checkpoint.Record{}, fmt.Errorf("%w; %s", err, p.cfg.damagedCheckpointHint())
 	}
 
 	ts.known = nil
@@ -125,12 +125,12 @@ func (p *Producer) readCheckpoint(ctx context.Context, client *kgo.Client, key s
 func (c *Config) transactionalID(shard string) string { return c.TransactionalID + "-" + shard }
 
 // parseCheckpoint decodes the result of readCheckpoint.
-func parseCheckpoint(key string, value []byte) (checkpoint.Saved, error) {
+func parseCheckpoint(key string, value []byte) (checkpoint.Record, error) {
 	if value == nil {
-		return checkpoint.Saved{}, nil
+		return checkpoint.Record{}, nil
 	}
 
-	saved, err := checkpoint.ParseSaved(value)
+	saved, err := checkpoint.ParseRecord(value)
 	if err != nil {
 		return saved, fmt.Errorf("the checkpoint %s in topic %s cannot be read: %w", key, checkpointTopic, err)
 	}

@@ -56,8 +56,8 @@ type transactions struct {
 		to    Saver
 		token uint64
 	}
-	committedAt time.Time        // when the last transaction was committed
-	saved       checkpoint.Saved // the last checkpoint; its slices are reused
+	committedAt time.Time         // when the last transaction was committed
+	saved       checkpoint.Record // the last checkpoint; its slices are reused
 	encoded     []byte
 }
 
@@ -65,7 +65,7 @@ type transactions struct {
 // the value that was passed to Produce with that record.
 type Saver interface {
 	Acker
-	Save(token uint64, to *checkpoint.Saved)
+	Save(token uint64, to *checkpoint.Record)
 }
 
 const (
@@ -362,8 +362,8 @@ func (txs *transactions) commit(ctx context.Context) error {
 	return txs.commitCheckpoint(ctx)
 }
 
-func (txs *transactions) reset() *checkpoint.Saved {
-	txs.saved = checkpoint.Saved{Unsettled: txs.saved.Unsettled[:0], Ahead: txs.saved.Ahead[:0]}
+func (txs *transactions) reset() *checkpoint.Record {
+	txs.saved = checkpoint.Record{Unsettled: txs.saved.Unsettled[:0], Ahead: txs.saved.Ahead[:0]}
 	return &txs.saved
 }
 

@@ -23,7 +23,7 @@ type saver struct {
 	settled atomic.Bool
 }
 
-func (s *saver) Save(token uint64, to *checkpoint.Saved) {
+func (s *saver) Save(token uint64, to *checkpoint.Record) {
 	to.Timeline = 1
 	to.Position.XID = uint32(token)
 	if !s.settled.Load() {
@@ -48,7 +48,7 @@ func startExactlyOnce(t testing.TB, k *kafka, change func(*Config), opts ...kgo.
 	}, opts...)
 }
 
-func (r *running) resume(t testing.TB, shard string) checkpoint.Saved {
+func (r *running) resume(t testing.TB, shard string) checkpoint.Record {
 	t.Helper()
 	s, err := r.Resume(t.Context(), shard)
 	if err != nil {
@@ -120,7 +120,7 @@ func TestTransactionIncludesCheckpoint(t *testing.T) {
 		r.produceFor(t, to, token+1, topic)
 	}
 
-	r.Hurry()
+	r.SendNow()
 	to.wait(t, n)
 	if got := k.committed(t, topic); len(got) != n {
 		t.Errorf("%d events are committed, want %d", len(got), n)
@@ -145,7 +145,7 @@ func TestFencedProducerCommitsNothing(t *testing.T) {
 	old.resume(t, shard)
 	a := &saver{acks: newAcks()}
 	old.produceFor(t, a, 1, topic)
-	old.Hurry()
+	old.SendNow()
 	a.wait(t, 1)
 	old.produceFor(t, a, 2, topic) // not committed: the interval is 1 s
 	if s := young.resume(t, shard); s.Position.XID != 1 {
@@ -154,9 +154,9 @@ func TestFencedProducerCommitsNothing(t *testing.T) {
 
 	b := &saver{acks: newAcks()}
 	young.produceFor(t, b, 2, topic)
-	young.Hurry()
+	young.SendNow()
 	b.wait(t, 1)
-	old.Hurry()
+	old.SendNow()
 	a.wait(t, 2)
 	if err := a.result(2); err == nil || Classify(err) != Session {
 		t.Errorf("the fenced producer got %v", err)
@@ -176,7 +176,7 @@ func TestRejectedRecordStopsEverything(t *testing.T) {
 	r.resume(t, shard)
 	to := &saver{acks: newAcks()}
 	r.produceFor(t, to, 1, topic)
-	r.Hurry()
+	r.SendNow()
 	to.wait(t, 1)
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: topic, Err: kerr.InvalidRecord, Count: 1})
 
@@ -184,7 +184,7 @@ func TestRejectedRecordStopsEverything(t *testing.T) {
 		r.produceFor(t, to, token, topic)
 	}
 
-	r.Hurry()
+	r.SendNow()
 	to.wait(t, 9)
 	if err := to.result(2); Classify(err) != Row {
 		t.Errorf("the session got %v, which is not the record's own error", err)
@@ -213,7 +213,7 @@ func TestResumeResolvesUnknownCommit(t *testing.T) {
 	to := &saver{acks: newAcks()}
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.EndTxn}, Err: kerr.UnknownServerError, Count: 1})
 	r.produceFor(t, to, 1, topic)
-	r.Hurry()
+	r.SendNow()
 	to.wait(t, 1)
 	if err := to.result(1); err == nil || Classify(err) != Session {
 		t.Errorf("got %v", err)
@@ -235,7 +235,7 @@ func TestIdleCheckpoint(t *testing.T) {
 	r.resume(t, shard)
 	to := &saver{acks: newAcks()}
 	r.produceFor(t, to, 1, topic)
-	r.Hurry()
+	r.SendNow()
 	to.wait(t, 1)
 	to.settled.Store(true)
 
@@ -244,7 +244,7 @@ func TestIdleCheckpoint(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if s, err := checkpoint.ParseSaved(value); err != nil || s.Position.XID == 1 && len(s.Unsettled) == 0 {
+		if s, err := checkpoint.ParseRecord(value); err != nil || s.Position.XID == 1 && len(s.Unsettled) == 0 {
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -285,7 +285,7 @@ func TestNoCommitWithoutCheckpoint(t *testing.T) {
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: checkpointTopic, Err: kerr.InvalidRecord, Count: 1})
 	to := &saver{acks: newAcks()}
 	r.produceFor(t, to, 1, topic)
-	r.Hurry()
+	r.SendNow()
 	to.wait(t, 1)
 	if err := to.result(1); err == nil || Classify(err) != Session {
 		t.Errorf("got %v, want a checkpoint error of class Session", err)

@@ -188,7 +188,7 @@ func TestStalledClientIsReplaced(t *testing.T) {
 	p.log.await(t, "kafka client replaced")
 
 	p.send(1, "t", "k", "taken")
-	p.Hurry()
+	p.SendNow()
 	if failed := p.acks.wait(t, 2); failed[1] != nil {
 		t.Fatal(failed[1])
 	}

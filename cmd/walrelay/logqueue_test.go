@@ -27,7 +27,7 @@ func (l *slowLog) Write(line []byte) (int, error) {
 func TestLogIsSynchronousUntilAWriteBlocksForASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		out := &slowLog{reading: make(chan struct{})}
-		time.AfterFunc(cli.LogPatience-time.Millisecond, func() { close(out.reading) })
+		time.AfterFunc(cli.LogWriteTimeout-time.Millisecond, func() { close(out.reading) })
 
 		fmt.Fprintln(cli.NewLogQueue(out, "text"), "first")
 		if got := out.text.String(); got != "first\n" {
@@ -49,8 +49,8 @@ func TestBlockedLogKeepsSomeLinesAndCountsTheRest(t *testing.T) {
 				fmt.Fprintln(&kept, n)
 			}
 		}
-		if waited := time.Since(began); waited != cli.LogPatience {
-			t.Errorf("the writes took %v, want %v", waited, cli.LogPatience)
+		if waited := time.Since(began); waited != cli.LogWriteTimeout {
+			t.Errorf("the writes took %v, want %v", waited, cli.LogWriteTimeout)
 		}
 
 		close(out.reading)

@@ -21,7 +21,7 @@ func TestStatusRequestsItsView(t *testing.T) {
 		var reports []status.Report
 		for i := range 51 {
 			s := status.Report{Pipeline: fmt.Sprintf("t_%d.outbox", i), ProcessInfo: status.ProcessInfo{PID: 1}}
-			s.Ready, s.Phase, s.Led = true, "standby", new(i < 50)
+			s.Ready, s.Phase, s.HasLeader = true, "standby", new(i < 50)
 			if i == 50 {
 				s.Pipeline = "z.outbox"
 			}

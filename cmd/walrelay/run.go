@@ -124,7 +124,7 @@ func newProcess(cfg config.Config, log *slog.Logger, trace delivery.Trace) (*pro
 	o.Member.OwnMonitoring = true
 
 	// trace is set only by "walrelay compare", whose temporary table needs no state or dead letters.
-	o.Fleeting = trace != nil
+	o.Temporary = trace != nil
 	r, err := relay.New(o)
 	if err != nil {
 		return nil, config.Problems{err}

@@ -71,7 +71,7 @@ func TestStatusOfAnEmbeddedRelay(t *testing.T) {
 		text, state string
 	}{{true, "ready, but LAGGING", `"state": "lagging"`}, {false, "NOT READY: kafka unreachable", `"state": "not ready"`}} {
 		status := relay.Status{Mode: "wal", Phase: "streaming", Ready: c.ready, Reason: "kafka unreachable", Flow: monitor.Flow{Table: "public.outbox"},
-			Waits: monitor.Waits{Counted: &now, Pending: &pending, Oldest: &oldest}}
+			Backlog: monitor.Backlog{Counted: &now, Pending: &pending, Oldest: &oldest}}
 		server := httptest.NewServer(nethttp.HandlerFunc(func(w nethttp.ResponseWriter, _ *nethttp.Request) { _ = json.NewEncoder(w).Encode(status) }))
 		env := map[string]string{"HTTP_ADDR": server.Listener.Addr().String()}
 		_, text, _ := call(t, env, "status")

@@ -24,7 +24,7 @@ type Batch struct {
 	Stuck    bool           // rows were deferred and no other row made progress
 	Waiting  map[string]int // number of deferred rows by topic
 	Waited   bool           // rows were deferred only after a long wait, so the next poll needs no pause
-	recalled bool           // rows of unavailable topics were deferred
+	deferred bool           // rows of unavailable topics were deferred
 	blocked  []orderKey     // keys whose remaining rows were deferred; see OutboxRows.Reject
 
 	waitingSince time.Time // zero until the current row has to wait for the producer
@@ -73,7 +73,7 @@ const rowOverhead = 1 << 10
 func (b *Batch) footprint() int64 { return int64(2*len(b.buffer.arena) + rowOverhead*len(b.rows)) }
 
 // Deferred reports whether Publish has left rows to the next batch.
-func (b *Batch) Deferred() bool { return b.recalled || b.blocked != nil }
+func (b *Batch) Deferred() bool { return b.deferred || b.blocked != nil }
 
 // rowWait returns the time since its first call for the current row.
 func (b *Batch) rowWait() time.Duration {
@@ -155,11 +155,11 @@ func (b *Batch) Acked(token uint64, err error) { b.Window.Complete(token, err) }
 // Save implements Acker. It lists the published, unsettled rows in the exactly-once
 // checkpoint record. Those of this batch come from its tracker until settleBatch has moved the
 // remaining ones to record.rows.
-func (b *Batch) Save(token uint64, to *checkpoint.Saved) {
+func (b *Batch) Save(token uint64, to *checkpoint.Record) {
 	over := b.finished.Load() // load first: once it is true, record.rows is up to date
 	rows := to.Unsettled
 	ahead := to.Ahead
-	*to = checkpoint.Saved{Ahead: ahead}
+	*to = checkpoint.Record{Ahead: ahead}
 
 	if !over {
 		b.Window.Tracker.FillRecord(token, to)
@@ -175,19 +175,19 @@ func (b *Batch) Save(token uint64, to *checkpoint.Saved) {
 // published, unsettled rows, and preserves the stream's position, without which a later stream
 // would redeliver events.
 type Record struct {
-	stream checkpoint.Saved                     // the restored record, without its unsettled rows
+	stream checkpoint.Record                    // the restored record, without its unsettled rows
 	rows   atomic.Pointer[[]checkpoint.Pending] // Save reads it on another goroutine
 }
 
 // Restore replaces the contents of the record.
-func (r *Record) Restore(from checkpoint.Saved) {
+func (r *Record) Restore(from checkpoint.Record) {
 	r.rows.Store(new(from.Unsettled))
 	from.Unsettled = nil
 	r.stream = from
 }
 
 // Current returns the contents of the record between two batches.
-func (r *Record) Current() checkpoint.Saved {
+func (r *Record) Current() checkpoint.Record {
 	saved := r.stream
 	if rows := r.rows.Load(); rows != nil {
 		saved.Unsettled = slices.Clone(*rows)

@@ -49,14 +49,14 @@ func (o *OutboxRows) Identify(ev *outbox.Event) checkpoint.Row {
 }
 
 func (o *OutboxRows) Admit(b *Batch, ev *outbox.Event, row checkpoint.Row) bool {
-	letters := b.Window.Shared.DeadLetters
-	key := o.orderKey(letters, ev)
+	deadLetters := b.Window.Shared.DeadLetters
+	key := o.orderKey(deadLetters, ev)
 	if b.blocks(key) {
 		return false
 	}
 
 	o.keys = append(o.keys, key)
-	if letters.AddIfBlocked(ev, row, outbox.Position{}) {
+	if deadLetters.AddIfBlocked(ev, row, outbox.Position{}) {
 		b.Window.Tracker.AddDeadLetter(row)
 		return false
 	}
@@ -91,15 +91,15 @@ func (k orderKey) same(other orderKey) bool {
 	return k.key != 0 && other.key != 0 && sameKey && (k.topic == other.topic || k.topic == 0 || other.topic == 0)
 }
 
-func (o *OutboxRows) orderKey(letters *delivery.DeadLetters, ev *outbox.Event) (k orderKey) {
+func (o *OutboxRows) orderKey(deadLetters *delivery.DeadLetters, ev *outbox.Event) (k orderKey) {
 	if ev.KeyUnread {
 		k.key = unknownKey
-	} else if key := letters.Key(ev); key != nil {
+	} else if key := deadLetters.Key(ev); key != nil {
 		k.key = max(unknownKey+1, maphash.Bytes(o.seed, key))
 	}
 
 	// If the row names a topic that is invalid or not allowed, the fix decides where it goes.
-	if topic := letters.Topic(ev); topic != "" && (ev.Topic == nil || string(ev.Topic) == topic) {
+	if topic := deadLetters.Topic(ev); topic != "" && (ev.Topic == nil || string(ev.Topic) == topic) {
 		k.topic = max(1, maphash.String(o.seed, topic))
 	}
 	return k

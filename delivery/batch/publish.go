@@ -155,7 +155,7 @@ func (p *Publisher) produce(stopCtx, abortCtx context.Context, b *Batch) error {
 	for _, token := range w.Tracker.InFlightTokens() { // never sent to Kafka, abandoned, or over the quota
 		w.Tracker.Withdraw(token)
 	}
-	b.Stuck = b.recalled && len(w.Tracker.Pending(nil, 1)) == 0
+	b.Stuck = b.deferred && len(w.Tracker.Pending(nil, 1)) == 0
 	return err
 }
 
@@ -180,13 +180,13 @@ func (p *Publisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch) fun
 		// If the producer still has no room after PingInterval, a pooled table leaves the rest of its batch to a
 		// later poll. That frees the batch's memory for the other tables, and lets this one apply a pause or a retry.
 		if also != nil && time.Since(began) >= PingInterval && statement.IsShared(p.Conn.Conn) {
-			b.recalled = true
+			b.deferred = true
 			return errDeferred
 		}
 
 		// Exactly-once cannot queue the records of an unavailable topic, so it defers the batch to apply a pause.
 		if also != nil && p.table.Guarantee.Transactional() && b.rowWait() >= PingInterval {
-			b.recalled = true
+			b.deferred = true
 			b.Waited = true
 			return errDeferred
 		}
@@ -215,8 +215,8 @@ func (p *Publisher) awaitResponses(abortCtx context.Context, b *Batch) error {
 	b.Waiting = kafka.Waiting()
 
 	answered := func() bool {
-		if b.Window.Recall() > 0 {
-			b.recalled = true
+		if b.Window.DiscardQueued() > 0 {
+			b.deferred = true
 		}
 		return b.Window.Drained()
 	}

@@ -16,7 +16,7 @@ func (quotaError) OverQuota() {}
 type idlePublisher struct{ delivery.Publisher }
 
 func (idlePublisher) Waiting() map[string]int { return nil }
-func (idlePublisher) Recall() int             { return 0 }
+func (idlePublisher) DiscardQueued() int      { return 0 }
 
 // Under a lasting quota, every batch has a failure. Sending its acknowledged rows again would use up that quota.
 func TestRowsAfterAQuotaFailureAreSettled(t *testing.T) {

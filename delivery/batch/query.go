@@ -136,7 +136,7 @@ func (r *Reader) statementFor(ctx context.Context, filter []byte) (*statement.Pr
 // parameters. The id alone would not do: after a restore, it can belong to another event.
 func (q Query) excludingSQL(ids, secondaries string) string {
 	return fmt.Sprintf("%s and (%s) not in (select %s from %s w (id, event_id))", q.Where,
-		q.Keys.ComparableSQL("l."+postgres.Ident(q.Keys.ID.Name), "l."+postgres.Ident(q.Keys.Witness.Name)),
+		q.Keys.ComparableSQL("l."+postgres.Ident(q.Keys.ID.Name), "l."+postgres.Ident(q.Keys.SecondaryKey.Name)),
 		q.Keys.ComparableSQL("w.id", "w.event_id"), q.Keys.Unnest(ids, secondaries))
 }
 

@@ -24,7 +24,7 @@ func published(t *testing.T, s *Record) *Batch {
 // The checkpoint record of a polling relay holds the stream position and all unsettled rows.
 func TestCheckpointPreservesStreamPosition(t *testing.T) {
 	s := new(Record)
-	stream := checkpoint.Saved{Timeline: 3, Source: 7, Position: checkpoint.Point{End: 100, XID: 5}}
+	stream := checkpoint.Record{Timeline: 3, Source: 7, Position: checkpoint.Point{End: 100, XID: 5}}
 	from := stream
 	from.Unsettled = []checkpoint.Pending{{Row: checkpoint.Row{RowID: 1}, XID: 5}}
 	s.Restore(from)
@@ -35,7 +35,7 @@ func TestCheckpointPreservesStreamPosition(t *testing.T) {
 	}
 
 	ids := func(token uint64) (ids []int64) {
-		to := checkpoint.Saved{Unsettled: make([]checkpoint.Pending, 0, 9)}
+		to := checkpoint.Record{Unsettled: make([]checkpoint.Pending, 0, 9)}
 		b.Save(token, &to)
 		for _, p := range to.Unsettled {
 			ids = append(ids, p.Row.RowID)
@@ -60,7 +60,7 @@ func TestCheckpointPreservesStreamPosition(t *testing.T) {
 // Rows in the checkpoint record count as published, so it must not list dead-lettered rows.
 func TestCheckpointOmitsDeadLetters(t *testing.T) {
 	s := new(Record)
-	s.Restore(checkpoint.Saved{})
+	s.Restore(checkpoint.Record{})
 	b := published(t, s)
 	for i := range 3 {
 		row := checkpoint.Row{RowID: int64(10 + i)}
@@ -71,12 +71,12 @@ func TestCheckpointOmitsDeadLetters(t *testing.T) {
 		b.Acked(b.Window.Tracker.Add(row, 1), nil)
 	}
 
-	var to checkpoint.Saved
+	var to checkpoint.Record
 	b.Save(3, &to)
 	if u := to.Unsettled; len(u) != 2 || u[0].Row.RowID != 10 || u[1].Row.RowID != 12 {
 		t.Errorf("checkpoint rows = %+v", u)
 	}
-	if all := b.Window.Tracker.Pending(nil, 3); len(all) != 3 || all[0].Parked || !all[1].Parked {
+	if all := b.Window.Tracker.Pending(nil, 3); len(all) != 3 || all[0].DeadLettered || !all[1].DeadLettered {
 		t.Errorf("pending rows = %+v", all)
 	}
 }

@@ -87,7 +87,7 @@ func (p *Publisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Ba
 
 	p.table.Locked.Store(int64(len(p.Unsettled)))
 	if p.table.Guarantee.Transactional() {
-		rows := slices.DeleteFunc(slices.Clone(p.Unsettled), func(row checkpoint.Pending) bool { return row.Parked })
+		rows := slices.DeleteFunc(slices.Clone(p.Unsettled), func(row checkpoint.Pending) bool { return row.DeadLettered })
 		p.Record.rows.Store(new(append(rows, p.AlsoListed...)))
 	}
 

@@ -87,12 +87,12 @@ const maxSurveyTurn = 100 * time.Millisecond
 // loadDeadLetters reads what a session must know about the dead letters before it reads rows.
 func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn, table deadletter.Schema) error {
 	store := deadletter.For(rt.marking)
-	letters := rt.shared.DeadLetters
+	deadLetters := rt.shared.DeadLetters
 	survey, err := rt.survey(ctx, locked, table)
 	if err != nil {
 		return err
 	}
-	letters.ReserveMemory(min(survey.Count(deadletter.OpenRows), int(letters.KeyLimit)), survey.Remembered()) // SetRows corrects the estimate
+	deadLetters.ReserveMemory(min(survey.Count(deadletter.OpenRows), int(deadLetters.KeyLimit)), survey.Remembered()) // SetRows corrects the estimate
 
 	known := delivery.Known{KeyFormat: table.KeyFormat}
 	var completed, unblocking deadletter.Omitted
@@ -100,16 +100,16 @@ func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn
 	if err != nil {
 		return err
 	}
-	known.Unblocking, unblocking, err = store.Unblocking(ctx, locked.Conn, table, survey, letters.Buffer.BlocksKeys())
+	known.Unblocking, unblocking, err = store.Unblocking(ctx, locked.Conn, table, survey, deadLetters.Buffer.BlocksKeys())
 	if err != nil {
 		return err
 	}
 	known.Omitted = []deadletter.Omitted{completed, unblocking}
 
 	var keys settle.BlockedKeys
-	if letters.Buffer.BlocksKeys() {
+	if deadLetters.Buffer.BlocksKeys() {
 		var unknown int
-		keys, unknown, err = store.BlockedKeys(ctx, locked.Conn, table, survey, letters.Diversion.Topics(), letters.KeyLimit)
+		keys, unknown, err = store.BlockedKeys(ctx, locked.Conn, table, survey, deadLetters.Diversion.Topics(), deadLetters.KeyLimit)
 		if err != nil {
 			return err
 		}
@@ -119,8 +119,8 @@ func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn
 		}
 	}
 
-	letters.Load(table.Writes, keys, known)
-	letters.SetRows(survey.Count(deadletter.OpenRows))
+	deadLetters.Load(table.Writes, keys, known)
+	deadLetters.SetRows(survey.Count(deadletter.OpenRows))
 	return nil
 }
 
@@ -128,13 +128,13 @@ func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn
 // A row stays pending if it was locked when it got its dead letter, and a later session may be able to publish it.
 // Skipping it instead would lose an event that its writer has corrected and sent again.
 func (rt *Retrier) Complete(ctx context.Context, conn *pgx.Conn, info table.Info, rows []checkpoint.Pending) error {
-	letters := rt.shared.DeadLetters
-	if !letters.HasUnblocking() {
+	deadLetters := rt.shared.DeadLetters
+	if !deadLetters.HasUnblocking() {
 		return nil
 	}
 
-	published := letters.TakeUnblocking(rows)
-	letters.SetRows(letters.Rows() - len(published))
+	published := deadLetters.TakeUnblocking(rows)
+	deadLetters.SetRows(deadLetters.Rows() - len(published))
 	return deadletter.For(rt.marking).MarkPublished(ctx, conn, info, published)
 }
 

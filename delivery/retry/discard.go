@@ -30,17 +30,17 @@ type discard struct {
 // applyDiscards applies the discard requests, or leaves many of them to the session. It does not do the latter if their keys
 // could keep the session from starting.
 func (rt *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	letters := rt.shared.DeadLetters
+	deadLetters := rt.shared.DeadLetters
 	d := &discard{retrier: rt, info: info, schema: schema, ranges: survey.With(deadletter.DiscardRequests)}
 	rows := survey.Count(deadletter.DiscardRequests)
 	if rows == 0 {
 		rt.slowDiscard = false // another leader may have finished it
 	}
 
-	keysFit := !letters.Buffer.BlocksKeys() || survey.Count(deadletter.OpenRows) <= int(letters.KeyLimit)
+	keysFit := !deadLetters.Buffer.BlocksKeys() || survey.Count(deadletter.OpenRows) <= int(deadLetters.KeyLimit)
 	if rows > deadletter.RangeRows && keysFit && rt.shared.AllowsBackgroundRetry() {
 		rt.shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
-		letters.Diversion.StartBackgroundRetry(d, nil)
+		deadLetters.Diversion.StartBackgroundRetry(d, nil)
 		return nil
 	}
 
@@ -105,12 +105,12 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.RetryHost) (_ 
 		return 0, fmt.Errorf("discard dead letters: %w", err)
 	}
 
-	letters := d.retrier.shared.DeadLetters
+	deadLetters := d.retrier.shared.DeadLetters
 	before := d.rows
 	if err := d.apply(abortCtx, d.conn, d.ranges[0]); err != nil {
 		return 0, err
 	}
-	letters.SetRows(letters.Rows() - (d.rows - before))
+	deadLetters.SetRows(deadLetters.Rows() - (d.rows - before))
 	d.ranges = d.ranges[1:]
 	return delivery.RetryAdvanced, nil
 }

@@ -66,22 +66,22 @@ func (r *retryPass) Begin(b *batch.Batch) {
 func (r *retryPass) Identify(ev *outbox.Event) checkpoint.Row { return r.schema.RowOf(ev) }
 
 func (r *retryPass) Admit(_ *batch.Batch, ev *outbox.Event, _ checkpoint.Row) bool {
-	letters := r.retrier.shared.DeadLetters
-	return r.blocked.Len() == 0 || !r.blocked.Blocks(letters.Topic(ev), letters.Key(ev), outbox.Position{})
+	deadLetters := r.retrier.shared.DeadLetters
+	return r.blocked.Len() == 0 || !r.blocked.Blocks(deadLetters.Topic(ev), deadLetters.Key(ev), outbox.Position{})
 }
 
 func (r *retryPass) Reject(b *batch.Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
-	letters := r.retrier.shared.DeadLetters
+	deadLetters := r.retrier.shared.DeadLetters
 	cause := delivery.CauseOf(why)
-	topic := letters.Topic(ev)
+	topic := deadLetters.Topic(ev)
 	cause.Topic = cmp.Or(cause.Topic, topic)
 
 	switch {
-	case !letters.Buffer.BlocksKeys():
+	case !deadLetters.Buffer.BlocksKeys():
 	case ev.KeyUnread:
 		r.blocked.BlockAll(topic, outbox.Position{})
 	default:
-		r.blocked.Block(topic, letters.Key(ev), outbox.Position{})
+		r.blocked.Block(topic, deadLetters.Key(ev), outbox.Position{})
 	}
 
 	r.failed = append(r.failed, deadletter.Failure{Row: row, Cause: cause, Err: why})
@@ -92,8 +92,8 @@ func (r *retryPass) Reject(b *batch.Batch, ev *outbox.Event, row checkpoint.Row,
 // Settle marks dead letters as published. An outbox row is still pending if it was locked when it
 // was dead-lettered. With adoptsRows, which exactly-once needs, the next publisher inherits such
 // rows and settles them without publishing them again.
-func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, outcomes []settle.Outcome) ([]settle.Outcome, error) {
-	outcomes, err := r.Settler.Settle(ctx, letters, outcomes)
+func (r *retryPass) Settle(ctx context.Context, deadLetters []checkpoint.Pending, outcomes []settle.Outcome) ([]settle.Outcome, error) {
+	outcomes, err := r.Settler.Settle(ctx, deadLetters, outcomes)
 	if err != nil {
 		return outcomes, err
 	}
@@ -101,20 +101,20 @@ func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, ou
 		return outcomes, nil
 	}
 
-	pending, err := r.pendingOutboxRows(ctx, letters)
+	pending, err := r.pendingOutboxRows(ctx, deadLetters)
 	r.publisher.AlsoListed = r.retrier.shared.Leadership.CarryAlso(pending)
 	return outcomes, err
 }
 
 // pendingOutboxRows returns the pending outbox rows of the dead letters.
-func (r *retryPass) pendingOutboxRows(ctx context.Context, letters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
+func (r *retryPass) pendingOutboxRows(ctx context.Context, deadLetters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
 	o := r.retrier.marking
 	keys := r.info.Model.Keys
 	generation := r.info.IDGeneration.Value
 
 	// Skip dead letters from before a sequence restart: their row ids may now belong to new events.
-	letters = slices.DeleteFunc(slices.Clone(letters), func(p checkpoint.Pending) bool { return p.Row.Generation() != generation })
-	ids, events := settle.KeyStrings(letters)
+	deadLetters = slices.DeleteFunc(slices.Clone(deadLetters), func(p checkpoint.Pending) bool { return p.Row.Generation() != generation })
+	ids, events := settle.KeyStrings(deadLetters)
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 

@@ -15,8 +15,8 @@ import (
 // newRetrier returns a Retrier with batches of 10 rows and no source.
 func newRetrier(logTo io.Writer, blocksKeys bool) *Retrier {
 	log := slog.New(slog.NewTextHandler(logTo, nil))
-	letters := delivery.NewDeadLetters(prometheus.NewRegistry(), log, settle.NewDeadLetterBuffer(blocksKeys), byAggregate{})
-	shared := &delivery.Shared{DeadLetters: letters, Log: log, Tables: delivery.NoTables{}, Guarantee: delivery.AtLeastOnce{}}
+	deadLetters := delivery.NewDeadLetters(prometheus.NewRegistry(), log, settle.NewDeadLetterBuffer(blocksKeys), byAggregate{})
+	shared := &delivery.Shared{DeadLetters: deadLetters, Log: log, Tables: delivery.NoTables{}, Guarantee: delivery.AtLeastOnce{}}
 	return New(Options{Shared: shared, BatchRows: 10, Configured: new(table.Outbox), Marking: new(table.Outbox)})
 }
 

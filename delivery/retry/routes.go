@@ -83,7 +83,7 @@ func (rt *Retrier) routeRange(ctx context.Context, reader *batch.Reader, routing
 // changedRoutes returns the routes of a batch that differ from the stored ones, and the number of its
 // last dead letter.
 func (rt *Retrier) changedRoutes(b *batch.Batch, routing *deadletter.Schema) (routes []deadletter.Route, last int64, err error) {
-	letters := rt.shared.DeadLetters
+	deadLetters := rt.shared.DeadLetters
 	moved := 0
 	for i := range b.Len() {
 		ev, fault, err := b.Event(i)
@@ -96,8 +96,8 @@ func (rt *Retrier) changedRoutes(b *batch.Batch, routing *deadletter.Schema) (ro
 			return nil, 0, err
 		}
 
-		last = stored.Letter
-		now := deadletter.Route{Letter: last, Topic: letters.Topic(ev), Key: bytes.Clone(letters.Key(ev)), KeyUnknown: ev.KeyUnread}
+		last = stored.DeadLetter
+		now := deadletter.Route{DeadLetter: last, Topic: deadLetters.Topic(ev), Key: bytes.Clone(deadLetters.Key(ev)), KeyUnknown: ev.KeyUnread}
 		if !rt.marking.Shard.Whole() { // the stored key determines the shard, and stays
 			if now.Key != nil && !now.SameKey(stored) {
 				moved++

@@ -28,13 +28,13 @@ type reader struct {
 	pool *Pool
 	wire *walsender.Stream
 
-	columns  map[uint32][]string // by table
-	xid      uint32
-	open     map[uint32]map[uint32]bool // by transaction in progress: the tables into which it has inserted
-	inBlock  bool                       // the messages belong to xid, which is in progress
-	received atomic.Uint64              // an LSN; Pool.watch reads it
-	fills    uint64
-	heard    time.Time
+	columns     map[uint32][]string // by table
+	xid         uint32
+	open        map[uint32]map[uint32]bool // by transaction in progress: the tables into which it has inserted
+	inBlock     bool                       // the messages belong to xid, which is in progress
+	received    atomic.Uint64              // an LSN; Pool.watch reads it
+	fills       uint64
+	lastMessage time.Time
 }
 
 func ignoreNotice(*pgconn.Notice) {}
@@ -43,7 +43,7 @@ func ignoreNotice(*pgconn.Notice) {}
 func (r *reader) run(context.Context) error {
 	r.columns = make(map[uint32][]string)
 	r.open = make(map[uint32]map[uint32]bool)
-	r.heard = time.Now()
+	r.lastMessage = time.Now()
 
 	err := r.confirm()
 	for err == nil {
@@ -60,9 +60,9 @@ func (r *reader) confirm() error {
 	now := time.Now()
 	if fills := r.wire.Fills(); fills != r.fills {
 		r.fills = fills
-		r.heard = now
+		r.lastMessage = now
 	}
-	if now.Sub(r.heard) > 2*senderTimeout {
+	if now.Sub(r.lastMessage) > 2*senderTimeout {
 		return errors.New("PostgreSQL does not respond")
 	}
 

@@ -95,7 +95,7 @@ func (t *Table) Drain(_, abortCtx context.Context) error {
 	locked := t.conn != nil
 	for wait := drainPoll; t.inFlight(); wait = min(2*wait, maxDrainPoll) {
 		if t.HasTurn() {
-			t.worker.kafka.Hurry()
+			t.worker.kafka.SendNow()
 			t.endTurn()
 		}
 		if locked && t.conn.isLost() {
@@ -125,7 +125,7 @@ func (t *Table) Drain(_, abortCtx context.Context) error {
 // inFlight recalls the records of unavailable topics, which the next session reads again, and reports
 // whether others remain.
 func (t *Table) inFlight() bool {
-	t.lane.Recall()
+	t.lane.DiscardQueued()
 	return t.lane.Outstanding() > 0
 }
 

@@ -66,14 +66,14 @@ func (s *Schema) substituteEventIDSQL(alias string, a attribute) string {
 
 // CheckNewColumns returns an error if the dead-letter table exists, but could not store a column that is added to the outbox.
 func (st Store) CheckNewColumns(ctx context.Context, conn *pgx.Conn) error {
-	_, letters, err := st.outbox.ReadAttributes(ctx, conn)
+	_, deadLetters, err := st.outbox.ReadAttributes(ctx, conn)
 	if err != nil {
 		return err
 	}
-	if table.DeadLetterNameTaken(letters) {
+	if table.DeadLetterNameTaken(deadLetters) {
 		return st.outbox.NameTakenError()
 	}
-	if len(letters) == 0 || slices.ContainsFunc(letters, func(a attribute) bool { return a.Name == "letter_rest" }) {
+	if len(deadLetters) == 0 || slices.ContainsFunc(deadLetters, func(a attribute) bool { return a.Name == "letter_rest" }) {
 		return nil
 	}
 

@@ -95,7 +95,7 @@ func (f *Filter) where(admin *Admin, alias string, others int) (string, []any) {
 
 	if f.EventIDs != nil {
 		args = append(args, f.EventIDs)
-		all = append(all, admin.schema.Keys.Witness.Operators.In(alias+"."+event, fmt.Sprintf("$%d::text[]::%s[]", others+len(args), eventType)))
+		all = append(all, admin.schema.Keys.SecondaryKey.Operators.In(alias+"."+event, fmt.Sprintf("$%d::text[]::%s[]", others+len(args), eventType)))
 	}
 
 	for _, some := range []struct {
@@ -227,12 +227,12 @@ type Field struct {
 
 // Row returns the columns of a dead letter in PostgreSQL's text format, as a retry would read them. The
 // content of an invalid logical message, or the saved record of a deleted row, follows as letter_message.
-func (a *Admin) Row(ctx context.Context, letter int64) ([]Field, error) {
+func (a *Admin) Row(ctx context.Context, deadLetter int64) ([]Field, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
 	names, values := a.schema.shownColumns("l")
-	results, err := a.conn.PgConn().Exec(ctx, fmt.Sprintf("select %s from %s l where letter = %d", strings.Join(values, ", "), a.Table(), letter)).ReadAll()
+	results, err := a.conn.PgConn().Exec(ctx, fmt.Sprintf("select %s from %s l where letter = %d", strings.Join(values, ", "), a.Table(), deadLetter)).ReadAll()
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", a.Table(), err)
 	}

@@ -13,14 +13,14 @@ import (
 	"walrelay/postgres/deadletter"
 )
 
-// letter is a dead letter of the model. An empty string stands for NULL.
-type letter struct {
+// deadLetter is a dead letter of the model. An empty string stands for NULL.
+type deadLetter struct {
 	topic, key, reason, request string
 	done, keyUnknown            bool
 }
 
 // blocks reports whether e blocks a later dead letter l.
-func (e letter) blocks(l letter) bool {
+func (e deadLetter) blocks(l deadLetter) bool {
 	waitsForOperator := !e.done && e.reason == "poison" && e.request != "retry"
 	sameTopic := e.topic == "" || l.topic == "" || e.topic == l.topic
 	sameKey := l.key != "" && (e.keyUnknown || e.key == l.key)
@@ -28,10 +28,10 @@ func (e letter) blocks(l letter) bool {
 }
 
 // publishable is the rule that PublishableSQL implements. It returns indexes of all, which is sorted by age.
-func publishable(all []letter, blockKeys bool) (indexes []int) {
+func publishable(all []deadLetter, blockKeys bool) (indexes []int) {
 	for i, l := range all {
 		queued := !l.done && (l.reason != "poison" || l.request == "retry")
-		blocked := blockKeys && slices.ContainsFunc(all[:i], func(e letter) bool { return e.blocks(l) })
+		blocked := blockKeys && slices.ContainsFunc(all[:i], func(e deadLetter) bool { return e.blocks(l) })
 		if queued && !blocked && l.request != "discard" && l.topic != pausedTopic {
 			indexes = append(indexes, i)
 		}
@@ -42,12 +42,12 @@ func publishable(all []letter, blockKeys bool) (indexes []int) {
 const pausedTopic = "paused"
 
 // crowd has more blockers of the key, on a topic of their own, than the search for one row examines.
-func crowd(key string) []letter {
-	return slices.Repeat([]letter{{topic: "crowded", key: key, reason: "poison"}}, 20)
+func crowd(key string) []deadLetter {
+	return slices.Repeat([]deadLetter{{topic: "crowded", key: key, reason: "poison"}}, 20)
 }
 
-// drawLetters uses few topics and keys, so that they meet. Some have the names that the map of blockers uses for NULL.
-func drawLetters(random *rand.Rand) (all []letter) {
+// drawDeadLetters uses few topics and keys, so that they meet. Some have the names that the map of blockers uses for NULL.
+func drawDeadLetters(random *rand.Rand) (all []deadLetter) {
 	pick := func(from ...string) string { return from[random.IntN(len(from))] }
 	long := strings.Repeat("k", 70)
 	keys := []string{"unknown", long + "1", long + "2"}
@@ -57,7 +57,7 @@ func drawLetters(random *rand.Rand) (all []letter) {
 	}
 
 	for range 12 {
-		l := letter{
+		l := deadLetter{
 			topic:   pick("any", "any", "none", "none", pausedTopic, ""),
 			key:     pick(usual, usual, pick(keys...), ""),
 			reason:  pick("poison", "poison", "behind", "paused"),
@@ -71,7 +71,7 @@ func drawLetters(random *rand.Rand) (all []letter) {
 }
 
 // insert replaces the dead letters. Each has its index as its id, and their numbers span several ranges.
-func (r *rig) insert(t *testing.T, all []letter) {
+func (r *rig) insert(t *testing.T, all []deadLetter) {
 	t.Helper()
 	var rows []string
 	for i, l := range all {
@@ -86,7 +86,7 @@ func (r *rig) insert(t *testing.T, all []letter) {
 }
 
 // expectModel compares the condition by which a retry reads dead letters with the model, and returns the model's result.
-func (r *rig) expectModel(t *testing.T, all []letter, blockKeys bool) []int {
+func (r *rig) expectModel(t *testing.T, all []deadLetter, blockKeys bool) []int {
 	t.Helper()
 	condition := strings.ReplaceAll(r.store.PublishableSQL(r.schema, blockKeys), "$5", "'{"+pausedTopic+"}'")
 	sql := "/* walrelay:model */ SELECT id FROM public.outbox_dead_letter l WHERE " + condition + " ORDER BY letter"
@@ -101,7 +101,7 @@ func (r *rig) expectModel(t *testing.T, all []letter, blockKeys bool) []int {
 }
 
 // expectCount checks the summary by which a session decides how to retry.
-func (r *rig) expectCount(t *testing.T, all []letter, blockKeys bool, want []int) {
+func (r *rig) expectCount(t *testing.T, all []deadLetter, blockKeys bool, want []int) {
 	t.Helper()
 	var wantTopics []string
 	for _, i := range want {
@@ -125,7 +125,7 @@ func TestPublishableAgreesWithModel(t *testing.T) {
 
 	compare := func(t *testing.T) {
 		for seed := range uint64(100) {
-			all := drawLetters(rand.New(rand.NewPCG(seed, 0)))
+			all := drawDeadLetters(rand.New(rand.NewPCG(seed, 0)))
 			r.insert(t, all)
 			for _, blockKeys := range []bool{true, false} {
 				r.expectCount(t, all, blockKeys, r.expectModel(t, all, blockKeys))
@@ -136,9 +136,9 @@ func TestPublishableAgreesWithModel(t *testing.T) {
 
 	// The map of the keys whose search gives up is first built for only 2,500 queued dead letters.
 	t.Run("long queue", func(t *testing.T) {
-		all := append(crowd("1"), letter{topic: "t", key: "1", reason: "poison"})
-		all = append(all, slices.Repeat([]letter{{topic: pausedTopic, key: "2", reason: "paused"}}, 2500)...)
-		all = append(all, letter{topic: "t", key: "1", reason: "behind"}, letter{topic: "free", key: "1", reason: "behind"})
+		all := append(crowd("1"), deadLetter{topic: "t", key: "1", reason: "poison"})
+		all = append(all, slices.Repeat([]deadLetter{{topic: pausedTopic, key: "2", reason: "paused"}}, 2500)...)
+		all = append(all, deadLetter{topic: "t", key: "1", reason: "behind"}, deadLetter{topic: "free", key: "1", reason: "behind"})
 		r.insert(t, all)
 		r.expectModel(t, all, true)
 	})

@@ -94,8 +94,8 @@ func (st Store) MarkDiscardedRows(ctx context.Context, conn *pgx.Conn, info tabl
 func (st Store) changeDiscardedSQL(info table.Info, schema Schema, change string) string {
 	ours := info.Model.Keys
 	theirs := schema.Keys
-	same := func(row, letter settle.Key) string {
-		return row.Operators.Equal("o."+postgres.Ident(row.Name), "l."+postgres.Ident(letter.Name))
+	same := func(row, deadLetter settle.Key) string {
+		return row.Operators.Equal("o."+postgres.Ident(row.Name), "l."+postgres.Ident(deadLetter.Name))
 	}
 
 	// As in the statement that settles rows, the lateral subquery is an index lookup, and IS TRUE keeps the IN a hashed filter.
@@ -104,7 +104,7 @@ func (st Store) changeDiscardedSQL(info table.Info, schema Schema, change string
 		SELECT o.* FROM (SELECT * FROM %s l WHERE %s) l CROSS JOIN LATERAL (
 			SELECT o.tableoid AS part, o.ctid AS tuple FROM %s o WHERE %s AND %s AND (%s) IS NOT TRUE FOR UPDATE SKIP LOCKED) o
 	) `, st.outbox.Table.DeadLetters().SQL(), st.discardRequestsSQL(schema)+schema.andCurrentGeneration("l", info), st.outbox.Table.SQL(),
-		same(ours.ID, theirs.ID), same(ours.Witness, theirs.Witness), info.Model.PendingSQL("o"))
+		same(ours.ID, theirs.ID), same(ours.SecondaryKey, theirs.SecondaryKey), info.Model.PendingSQL("o"))
 
 	return locked + change + " WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND ((o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)) IS TRUE"
 }

@@ -26,13 +26,13 @@ func TestDiscards(t *testing.T) {
 	} {
 		r.Exec(t, "TRUNCATE outbox")
 		r.check(t, []example{
-			{letter: discard, row: marked, want: result},
-			{letter: retry, row: marked, want: "marked"},
-			{letter: discard, row: marked, want: "marked"}, // locked
-			{letter: and(discard, done), row: marked, want: "marked"},
-			{letter: discard, row: pending, want: "pending"},
-			{letter: discard, row: and(marked, "id = 99"), want: "marked"},
-			{letter: discard, row: and(marked, "event_id = gen_random_uuid()"), want: "marked"},
+			{deadLetter: discard, row: marked, want: result},
+			{deadLetter: retry, row: marked, want: "marked"},
+			{deadLetter: discard, row: marked, want: "marked"}, // locked
+			{deadLetter: and(discard, done), row: marked, want: "marked"},
+			{deadLetter: discard, row: pending, want: "pending"},
+			{deadLetter: discard, row: and(marked, "id = 99"), want: "marked"},
+			{deadLetter: discard, row: and(marked, "event_id = gen_random_uuid()"), want: "marked"},
 		}, func() results {
 			defer r.Lock(t, "outbox", "id = 3")()
 			must(t, change())
@@ -41,18 +41,18 @@ func TestDiscards(t *testing.T) {
 	}
 
 	r.check(t, []example{
-		{letter: discard, want: "completed"},
-		{letter: and(discard, done), want: "unchanged"},
-		{letter: retry, want: "open"},
+		{deadLetter: discard, want: "completed"},
+		{deadLetter: and(discard, done), want: "unchanged"},
+		{deadLetter: retry, want: "open"},
 		{want: "open"},
 	}, func() results {
 		_, err := r.store.CompleteDiscards(ctx, r.Conn, r.schema, everything)
 		must(t, err)
-		return r.letters(t, doneSQL)
+		return r.deadLetters(t, doneSQL)
 	})
 
 	t.Run("range", func(t *testing.T) {
-		e := example{letter: discard, row: marked}
+		e := example{deadLetter: discard, row: marked}
 		r.fill(t, 1, e, e, e, e)
 		middle := deadletter.Range{First: 2, Last: 3}
 		must(t, r.store.DeleteDiscardedRows(ctx, r.Conn, r.Info, r.schema, middle))
@@ -68,27 +68,27 @@ func TestPurge(t *testing.T) {
 	ctx := t.Context()
 	discarded := and(done, discard)
 	r.check(t, []example{
-		{letter: "letter_done_at = now() - interval '25 hours'"},
-		{letter: "letter_done_at = now() - interval '23 hours'", want: "kept"},
-		{letter: "letter_held_at = '2001-01-01'", want: "kept"},
-		{letter: done, row: marked},
-		{letter: discarded},
-		{letter: discarded, row: marked, want: "kept"},
-		{letter: discarded, row: pending, want: "kept"},
-		{letter: discarded, row: "published_at = " + deadletter.DiscardedAt},
-		{letter: discarded, row: and(marked, "id = 99")},
-		{letter: discarded, row: and(marked, "event_id = gen_random_uuid()")},
-		{letter: done, want: "kept"}, // the newest
+		{deadLetter: "letter_done_at = now() - interval '25 hours'"},
+		{deadLetter: "letter_done_at = now() - interval '23 hours'", want: "kept"},
+		{deadLetter: "letter_held_at = '2001-01-01'", want: "kept"},
+		{deadLetter: done, row: marked},
+		{deadLetter: discarded},
+		{deadLetter: discarded, row: marked, want: "kept"},
+		{deadLetter: discarded, row: pending, want: "kept"},
+		{deadLetter: discarded, row: "published_at = " + deadletter.DiscardedAt},
+		{deadLetter: discarded, row: and(marked, "id = 99")},
+		{deadLetter: discarded, row: and(marked, "event_id = gen_random_uuid()")},
+		{deadLetter: done, want: "kept"}, // the newest
 	}, func() results {
 		for _, expired := range r.survey(t).With(deadletter.ExpiredRows) {
 			must(t, r.store.Purge(ctx, r.Conn, r.Info, r.schema, expired))
 		}
-		return r.letters(t, "'kept'")
+		return r.deadLetters(t, "'kept'")
 	})
 
 	t.Run("shard", func(t *testing.T) {
-		own := example{letter: and(done, ownKey)}
-		other := example{letter: and(done, noKey)}
+		own := example{deadLetter: and(done, ownKey)}
+		other := example{deadLetter: and(done, noKey)}
 		r.fill(t, 1, own, other, own, other)
 		must(t, r.inShard(ownShard).Purge(ctx, r.Conn, r.Info, r.schema, everything))
 		r.Expect(t, "SELECT id FROM outbox_dead_letter ORDER BY id", "2 3 4")
@@ -96,10 +96,10 @@ func TestPurge(t *testing.T) {
 
 	t.Run("whole table", func(t *testing.T) {
 		drop := postgres.DoBlock(writesql.DropResolved("public.outbox_dead_letter"))
-		for _, letter := range []string{behind, done} {
-			r.fill(t, 1, example{letter: letter})
-			if _, err := r.Conn.Exec(ctx, drop); (err == nil) != (letter == done) {
-				t.Fatalf("dropping the table with {%s} gives the error %v", letter, err)
+		for _, deadLetter := range []string{behind, done} {
+			r.fill(t, 1, example{deadLetter: deadLetter})
+			if _, err := r.Conn.Exec(ctx, drop); (err == nil) != (deadLetter == done) {
+				t.Fatalf("dropping the table with {%s} gives the error %v", deadLetter, err)
 			}
 		}
 	})
@@ -112,18 +112,18 @@ func TestErase(t *testing.T) {
 	}
 
 	r.check(t, []example{
-		{letter: "letter_done_at = now() - interval '2 hours'"},
-		{letter: done, want: "kept"}, // locked
-		{letter: "letter_done_at = now()", want: "kept"},
-		{letter: "letter_held_at = '2001-01-01'", want: "kept"},
-		{letter: done, row: marked, want: "kept"},
-		{letter: done, row: and(marked, "id = 99")},
-		{letter: done, row: and(marked, "event_id = gen_random_uuid()")},
-		{letter: and(done, `aggregate_id = NULL, payload = NULL, letter_rest = '{"columns": {}}'`)},
+		{deadLetter: "letter_done_at = now() - interval '2 hours'"},
+		{deadLetter: done, want: "kept"}, // locked
+		{deadLetter: "letter_done_at = now()", want: "kept"},
+		{deadLetter: "letter_held_at = '2001-01-01'", want: "kept"},
+		{deadLetter: done, row: marked, want: "kept"},
+		{deadLetter: done, row: and(marked, "id = 99")},
+		{deadLetter: done, row: and(marked, "event_id = gen_random_uuid()")},
+		{deadLetter: and(done, `aggregate_id = NULL, payload = NULL, letter_rest = '{"columns": {}}'`)},
 	}, func() results {
 		defer r.Lock(t, "outbox_dead_letter", "id = 2")()
 		erase()
-		return r.letters(t, "CASE WHEN payload IS NOT NULL OR letter_rest -> 'columns' IS NOT NULL THEN 'kept' END")
+		return r.deadLetters(t, "CASE WHEN payload IS NOT NULL OR letter_rest -> 'columns' IS NOT NULL THEN 'kept' END")
 	})
 
 	erase()
@@ -145,39 +145,39 @@ func TestRestartedIDs(t *testing.T) {
 	const earlier = `letter_rest = '{"id_generation": "0"}'`
 	present := "letter_rest = json_build_object('id_generation', " + r.Info.IDGeneration.SQL + ")"
 
-	r.check(t, []example{{letter: present, want: "completed"}, {letter: earlier, want: "open"}}, func() results {
+	r.check(t, []example{{deadLetter: present, want: "completed"}, {deadLetter: earlier, want: "open"}}, func() results {
 		var published []checkpoint.Pending
 		for _, id := range []string{"1", "2"} {
 			published = append(published, checkpoint.Pending{Row: r.schema.Keys.Row(id, id).WithOrigin(current, 0)})
 		}
 		must(t, r.store.MarkPublished(ctx, r.Conn, r.Info, published))
-		return r.letters(t, doneSQL)
+		return r.deadLetters(t, doneSQL)
 	})
 
-	r.check(t, []example{{letter: present, want: "exists"}, {letter: earlier}}, func() results {
+	r.check(t, []example{{deadLetter: present, want: "exists"}, {deadLetter: earlier}}, func() results {
 		return r.read(t, "/* walrelay:exists */ SELECT n, 'exists' FROM generate_series(1, 3) n WHERE "+r.store.ExistsSQL("id = n", current))
 	})
 
 	r.check(t, []example{
-		{letter: and(discard, present), row: marked},
-		{letter: and(discard, earlier), row: marked, want: "marked"},
-		{letter: discard, row: marked}, // of a release that stored no generation
+		{deadLetter: and(discard, present), row: marked},
+		{deadLetter: and(discard, earlier), row: marked, want: "marked"},
+		{deadLetter: discard, row: marked}, // of a release that stored no generation
 	}, func() results {
 		must(t, r.store.DeleteDiscardedRows(ctx, r.Conn, r.Info, r.schema, everything))
 		return r.rows(t)
 	})
 
 	r.check(t, []example{
-		{letter: and(done, discard, present), row: marked, want: "kept"},
-		{letter: and(done, discard, earlier), row: marked},
+		{deadLetter: and(done, discard, present), row: marked, want: "kept"},
+		{deadLetter: and(done, discard, earlier), row: marked},
 		{want: "kept"},
 	}, func() results {
 		must(t, r.store.Purge(ctx, r.Conn, r.Info, r.schema, everything))
-		return r.letters(t, "'kept'")
+		return r.deadLetters(t, "'kept'")
 	})
 
 	// A dead letter that has given its id to a new one stands for its original row.
-	r.check(t, []example{{letter: `id = -1, letter_rest = '{"row_id": "1"}'`, want: "found"}, {letter: present}}, func() results {
+	r.check(t, []example{{deadLetter: `id = -1, letter_rest = '{"row_id": "1"}'`, want: "found"}, {deadLetter: present}}, func() results {
 		rows, _, err := r.store.Completed(ctx, r.Conn, r.schema, r.survey(t))
 		must(t, err)
 		return found(rows)

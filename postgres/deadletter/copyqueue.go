@@ -23,7 +23,7 @@ const (
 // Copy is a dead letter that has yet to be copied to RELAY_DEAD_LETTER_TOPIC.
 type Copy struct {
 	Event    outbox.Event
-	Cause    router.Letter
+	Cause    router.DeadLetter
 	HasValue bool // payload and headers are included
 	Done     bool // set by the caller once it has produced or abandoned the copy
 
@@ -84,15 +84,15 @@ func (q *CopyQueue) prepare(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 }
 
 // Next returns the next batch of uncopied dead letters, oldest first.
-func (q *CopyQueue) Next(ctx context.Context) (letters []*Copy, err error) {
+func (q *CopyQueue) Next(ctx context.Context) (deadLetters []*Copy, err error) {
 	err = q.pool.With(ctx, func(conn *pgx.Conn) error {
-		letters, err = q.read(ctx, conn)
+		deadLetters, err = q.read(ctx, conn)
 		return err
 	})
-	return letters, err
+	return deadLetters, err
 }
 
-func (q *CopyQueue) read(ctx context.Context, conn *pgx.Conn) (letters []*Copy, err error) {
+func (q *CopyQueue) read(ctx context.Context, conn *pgx.Conn) (deadLetters []*Copy, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -110,14 +110,14 @@ func (q *CopyQueue) read(ctx context.Context, conn *pgx.Conn) (letters []*Copy, 
 
 		var l *Copy
 		l, err = q.decode(values)
-		letters = append(letters, l)
+		deadLetters = append(deadLetters, l)
 	}
 
 	if _, err := result.Close(); err != nil {
 		return nil, fmt.Errorf("read %s: %w", q.name, err)
 	}
 
-	return letters, err
+	return deadLetters, err
 }
 
 // decode builds a Copy that refers to values. Undecodable fields are omitted.
@@ -131,13 +131,13 @@ func (q *CopyQueue) decode(values [][]byte) (*Copy, error) {
 	}
 
 	return &Copy{Event: *event, HasValue: !large, id: text(1), asOf: text(2),
-		Cause: router.Letter{Reason: text(3), Topic: text(4), Code: text(5), Error: text(6), Position: text(7)}}, nil
+		Cause: router.DeadLetter{Reason: text(3), Topic: text(4), Code: text(5), Error: text(6), Position: text(7)}}, nil
 }
 
 // MarkDone records the copies whose Done field is set.
-func (q *CopyQueue) MarkDone(ctx context.Context, letters []*Copy) error {
+func (q *CopyQueue) MarkDone(ctx context.Context, deadLetters []*Copy) error {
 	var ids, asOf []string
-	for _, l := range letters {
+	for _, l := range deadLetters {
 		if l.Done {
 			ids = append(ids, l.id)
 			asOf = append(asOf, l.asOf)

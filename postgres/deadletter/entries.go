@@ -46,10 +46,10 @@ func (a *Admin) readEntries(ctx context.Context, sql string, args ...any) ([]Ent
 
 // Entries yields those of the dead letters that are still open, in chunks and oldest first. No statement runs while
 // the caller handles a chunk, so it may wait for a pager.
-func (a *Admin) Entries(ctx context.Context, letters Numbers) iter.Seq2[[]Entry, error] {
+func (a *Admin) Entries(ctx context.Context, deadLetters Numbers) iter.Seq2[[]Entry, error] {
 	return func(yield func([]Entry, error) bool) {
 		sql := a.entriesSQL(openSQL)
-		for chunk := range letters.chunks {
+		for chunk := range deadLetters.chunks {
 			if !yield(a.readEntries(ctx, sql, chunk)) {
 				return
 			}
@@ -80,9 +80,9 @@ type Change struct {
 }
 
 // Remaining is a cheaper Watch that yields only the dead letters that are still open, with their current state in both fields.
-func (a *Admin) Remaining(ctx context.Context, letters Numbers) iter.Seq2[Change, error] {
+func (a *Admin) Remaining(ctx context.Context, deadLetters Numbers) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
-		for entries, err := range a.Entries(ctx, letters) {
+		for entries, err := range a.Entries(ctx, deadLetters) {
 			if err != nil {
 				yield(Change{}, err)
 				return
@@ -99,14 +99,14 @@ func (a *Admin) Remaining(ctx context.Context, letters Numbers) iter.Seq2[Change
 
 // Watch records the current state of the dead letters, and returns an iterator that compares it with their state
 // by then. An Admin can do each only once.
-func (a *Admin) Watch(ctx context.Context, letters Numbers) (iter.Seq2[Change, error], error) {
-	recorded, err := a.record(ctx, letters)
+func (a *Admin) Watch(ctx context.Context, deadLetters Numbers) (iter.Seq2[Change, error], error) {
+	recorded, err := a.record(ctx, deadLetters)
 	if err != nil {
 		return nil, err
 	}
 
 	return func(yield func(Change, error) bool) {
-		for chunk := range letters.chunks {
+		for chunk := range deadLetters.chunks {
 			changes, err := a.compare(ctx, chunk, recorded)
 			if err != nil {
 				yield(Change{}, err)
@@ -127,10 +127,10 @@ type recording func(chunk []int64) ([]Entry, error)
 
 // record keeps one chunk in memory. It leaves more to the server, in a cursor for each: unlike a temporary file or
 // table, that needs neither a writable disk nor a privilege, and it holds no snapshot.
-func (a *Admin) record(ctx context.Context, letters Numbers) (recording, error) {
+func (a *Admin) record(ctx context.Context, deadLetters Numbers) (recording, error) {
 	sql := a.entriesSQL("true")
-	if letters.Len() <= chunkRows {
-		entries, err := a.readEntries(ctx, sql, slices.Collect(letters.all))
+	if deadLetters.Len() <= chunkRows {
+		entries, err := a.readEntries(ctx, sql, slices.Collect(deadLetters.all))
 		return func([]int64) ([]Entry, error) { return entries, nil }, err
 	}
 
@@ -139,7 +139,7 @@ func (a *Admin) record(ctx context.Context, letters Numbers) (recording, error) 
 		return nil, fmt.Errorf("record the dead letters: %w", err)
 	}
 
-	for chunk := range letters.chunks {
+	for chunk := range deadLetters.chunks {
 		if err := postgres.Once(ctx, a.conn, "declare "+cursor(chunk)+" no scroll cursor with hold for "+sql, chunk).Err(); err != nil {
 			return nil, fmt.Errorf("record the dead letters: %w", err)
 		}

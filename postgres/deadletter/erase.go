@@ -50,18 +50,18 @@ func (st Store) Erase(ctx context.Context, conn *pgx.Conn, info table.Info, keep
 
 	for len(ranges) > 0 {
 		began := time.Now()
-		letters, err := postgres.Collect(postgres.Prepared(ctx, conn, find, ranges[0].First, ranges[0].Last, keep), pgx.RowTo[int64])
+		deadLetters, err := postgres.Collect(postgres.Prepared(ctx, conn, find, ranges[0].First, ranges[0].Last, keep), pgx.RowTo[int64])
 		if err != nil {
 			return fmt.Errorf("find expired dead letters: %w", err)
 		}
-		if len(letters) > 0 {
-			if _, err := postgres.Write(ctx, conn, erase, letters[0], slices.Max(letters), keep); err != nil {
+		if len(deadLetters) > 0 {
+			if _, err := postgres.Write(ctx, conn, erase, deadLetters[0], slices.Max(deadLetters), keep); err != nil {
 				return st.eraseError(err)
 			}
 		}
 
-		if len(letters) == eraseBatch {
-			ranges[0].First = slices.Max(letters) + 1
+		if len(deadLetters) == eraseBatch {
+			ranges[0].First = slices.Max(deadLetters) + 1
 		} else {
 			ranges = ranges[1:]
 		}

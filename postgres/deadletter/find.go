@@ -52,7 +52,7 @@ func (st Store) Find(ctx context.Context, conn *pgx.Conn, info table.Info, event
 	column, typ := admin.schema.eventIDColumn()
 	sql := fmt.Sprintf("/* walrelay:last-request */ "+
 		"SELECT coalesce((SELECT l.letter_request = 'discard' FROM %s l WHERE %s ORDER BY l.letter DESC LIMIT 1), false)",
-		admin.Table(), admin.schema.Keys.Witness.Operators.In("l."+column, "$1::text[]::"+typ+"[]"))
+		admin.Table(), admin.schema.Keys.SecondaryKey.Operators.In("l."+column, "$1::text[]::"+typ+"[]"))
 	if err := postgres.Query(ctx, conn, sql, []string{eventID}).Scan(&r.Discarded); err != nil {
 		return r, fmt.Errorf("read %s: %w", admin.Table(), err)
 	}

@@ -38,10 +38,10 @@ func (s *Schema) trackGenerations(target settle.Target) {
 	rest := &w.Values[slices.Index(w.Names, "letter_rest")]
 	*rest = fmt.Sprintf("(coalesce(%s::jsonb, '{}') || jsonb_build_object('id_generation', (%s)::text))::json", *rest, target.DeadLetterGenerationSQL())
 	s.Columns = append(s.Columns, decoder.Column{Name: storedGeneration, TypeOID: pgtype.TextOID})
-	s.DecoderOptions.Witness = storedGeneration
+	s.DecoderOptions.SecondaryKey = storedGeneration
 }
 
-func (s *Schema) tracksGenerations() bool { return s.DecoderOptions.Witness == storedGeneration }
+func (s *Schema) tracksGenerations() bool { return s.DecoderOptions.SecondaryKey == storedGeneration }
 
 // RowOf returns the identity of a dead letter that was read with Columns.
 func (s *Schema) RowOf(ev *outbox.Event) checkpoint.Row {

@@ -21,15 +21,15 @@ import (
 // keyColumn is a column that identifies rows, in both tables.
 type keyColumn struct {
 	settle.Key
-	outbox, letter attribute
-	field          string
+	outbox, deadLetter attribute
+	field              string
 }
 
 func (s *Schema) keyColumns() (columns []keyColumn) {
 	keys := s.info.Model.Keys
-	for _, key := range slices.Compact([]settle.Key{keys.ID, keys.Witness}) {
+	for _, key := range slices.Compact([]settle.Key{keys.ID, keys.SecondaryKey}) {
 		a, _ := s.outboxColumn(key.Name)
-		columns = append(columns, keyColumn{Key: key, outbox: a, letter: s.pairs[key.Name], field: s.fieldOf(key.Name)})
+		columns = append(columns, keyColumn{Key: key, outbox: a, deadLetter: s.pairs[key.Name], field: s.fieldOf(key.Name)})
 	}
 	return columns
 }
@@ -46,18 +46,18 @@ func (k keyColumn) wantedType() string {
 }
 
 func (k keyColumn) hasChanged() bool {
-	return k.letter.Type != k.outbox.Type && k.letter.Type != k.wantedType()
+	return k.deadLetter.Type != k.outbox.Type && k.deadLetter.Type != k.wantedType()
 }
 
 // goesToRest reports whether new values are stored in letter_rest instead of the column.
 func (s *Schema) goesToRest(k keyColumn) bool {
-	return s.hasRest && convertSQL("value", k.outbox, k.letter) == ""
+	return s.hasRest && convertSQL("value", k.outbox, k.deadLetter) == ""
 }
 
 // unfindableSQL returns the condition that a dead letter does not match the value that is read from it. One without any
 // value is undecodable, and so is never published.
 func (s *Schema) unfindableSQL(alias string, k keyColumn) string {
-	column := alias + "." + postgres.Ident(k.letter.Name)
+	column := alias + "." + postgres.Ident(k.deadLetter.Name)
 	value := s.valueSQL(alias, k.Name)
 	if k.Name == s.names.ID && s.Writes.Displace {
 		value = s.valueSQL(alias, storedID)
@@ -76,7 +76,7 @@ func (s *Schema) checkValues(ctx context.Context, conn *pgx.Conn, k keyColumn, v
 	}
 
 	value := "v::" + k.Type
-	stored := convertSQL(value, k.outbox, k.letter)
+	stored := convertSQL(value, k.outbox, k.deadLetter)
 	switch {
 	case s.goesToRest(k):
 		stored = "nullif(v, v)"
@@ -85,14 +85,14 @@ func (s *Schema) checkValues(ctx context.Context, conn *pgx.Conn, k keyColumn, v
 	}
 
 	var lost bool
-	found := k.Operators.Equal(stored+"::"+k.letter.Type, value)
+	found := k.Operators.Equal(stored+"::"+k.deadLetter.Type, value)
 	sql := "/* walrelay:findable */ SELECT EXISTS (SELECT FROM unnest($1::text[]) v WHERE (" + found + ") IS NOT TRUE)"
 	err := postgres.Query(ctx, conn, sql, values).Scan(&lost)
 	switch {
 	case lost, IsTypeMismatch(err):
 		return s.identityError(k)
 	case err != nil:
-		return fmt.Errorf("check column %q of the dead-letter table: %w", k.letter.Name, err)
+		return fmt.Errorf("check column %q of the dead-letter table: %w", k.deadLetter.Name, err)
 	}
 	return nil
 }
@@ -147,32 +147,32 @@ func (s *Schema) identityError(k keyColumn) error {
 	name := s.store.outbox.Table.DeadLetters()
 	cause := "it is NULL in some of them"
 	if k.hasChanged() {
-		cause = fmt.Sprintf("its type is %s, but that in the outbox is %s", k.letter.Type, k.outbox.Type)
+		cause = fmt.Sprintf("its type is %s, but that in the outbox is %s", k.deadLetter.Type, k.outbox.Type)
 	}
 
-	statement := fmt.Sprintf("ALTER TABLE %s ALTER %s TYPE %s USING %s", name.SQL(), postgres.Ident(k.letter.Name), k.wantedType(), s.restoredSQL(k))
-	if s.goesToRest(k) && !isTimestamp(k.letter.OID) {
+	statement := fmt.Sprintf("ALTER TABLE %s ALTER %s TYPE %s USING %s", name.SQL(), postgres.Ident(k.deadLetter.Name), k.wantedType(), s.restoredSQL(k))
+	if s.goesToRest(k) && !isTimestamp(k.deadLetter.OID) {
 		statement = s.deleteCopiesSQL(k) + "; " + statement
 	}
 
 	return &postgres.FatalError{
-		Reason: fmt.Sprintf("column %q of table %s cannot identify dead letters: %s", k.letter.Name, name, cause),
+		Reason: fmt.Sprintf("column %q of table %s cannot identify dead letters: %s", k.deadLetter.Name, name, cause),
 		Remedy: "while no relay runs, convert the column as the table's owner:" + postgres.ShowSQL("%s", statement),
 	}
 }
 
 // restoredSQL returns the value of a key column in its wantedType, including one that is stored in letter_rest.
 func (s *Schema) restoredSQL(k keyColumn) string {
-	value := postgres.Ident(k.letter.Name) + "::text"
+	value := postgres.Ident(k.deadLetter.Name) + "::text"
 	if s.hasRest {
 		value = "coalesce(" + value + ", " + k.inRestSQL("letter_rest") + ")"
 	}
 
 	zone := postgres.ShowLiteral(s.info.Definition.Zone.String())
 	switch {
-	case k.letter.OID == pgtype.TimestampOID && k.outbox.OID == pgtype.TimestamptzOID:
+	case k.deadLetter.OID == pgtype.TimestampOID && k.outbox.OID == pgtype.TimestamptzOID:
 		return value + "::timestamp AT TIME ZONE " + zone
-	case k.letter.OID == pgtype.TimestamptzOID && k.outbox.OID == pgtype.TimestampOID:
+	case k.deadLetter.OID == pgtype.TimestamptzOID && k.outbox.OID == pgtype.TimestampOID:
 		return value + "::timestamptz AT TIME ZONE " + zone
 	}
 	return value + "::" + k.wantedType()
@@ -191,7 +191,7 @@ func (k keyColumn) inRestSQL(rest string) string {
 func (s *Schema) deleteCopiesSQL(k keyColumn) string {
 	var keys []string
 	for _, key := range s.keyColumns() {
-		keys = append(keys, postgres.Ident(key.letter.Name), key.inRestSQL("letter_rest"))
+		keys = append(keys, postgres.Ident(key.deadLetter.Name), key.inRestSQL("letter_rest"))
 	}
 
 	return fmt.Sprintf("DELETE FROM %[1]s WHERE letter IN (SELECT letter FROM (SELECT letter, row_number() OVER "+

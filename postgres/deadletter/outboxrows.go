@@ -80,20 +80,20 @@ func (st Store) RetriedRows(ctx context.Context, conn *pgx.Conn, info table.Info
 // UnpublishedSQL returns the condition that outbox row t has an open or discarded dead letter. The
 // condition is false if the dead-letter table does not exist.
 func (st Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, info table.Info) (string, error) {
-	letters := st.outbox.Table.DeadLetters()
+	deadLetters := st.outbox.Table.DeadLetters()
 	var exists, permitted bool
 	err := conn.QueryRow(ctx, `/* walrelay:held */
 		select l.oid is not null, coalesce(has_table_privilege(l.oid, 'SELECT'), false) from (select to_regclass($1)::oid as oid) l`,
-		letters.SQL()).Scan(&exists, &permitted)
+		deadLetters.SQL()).Scan(&exists, &permitted)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("look up table %s: %w", letters, err)
+		return "", fmt.Errorf("look up table %s: %w", deadLetters, err)
 	case !exists, info.DeadLetterNameTaken:
 		return "false", nil
 	case !permitted:
 		return "", &postgres.FatalError{
-			Reason: fmt.Sprintf("role %q lacks SELECT on the dead-letter table %s", st.outbox.Database.User, letters),
-			Remedy: postgres.ShowSQL("GRANT SELECT ON %s TO %s", letters.SQL(), postgres.Ident(st.outbox.Database.User)),
+			Reason: fmt.Sprintf("role %q lacks SELECT on the dead-letter table %s", st.outbox.Database.User, deadLetters),
+			Remedy: postgres.ShowSQL("GRANT SELECT ON %s TO %s", deadLetters.SQL(), postgres.Ident(st.outbox.Database.User)),
 		}
 	}
 
@@ -107,7 +107,7 @@ func (st Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, info table.I
 		return "", err
 	}
 
-	return fmt.Sprintf("exists (select from %s d where %s and (d.letter_done_at is null or d.letter_request = 'discard'))", letters.SQL(), same), nil
+	return fmt.Sprintf("exists (select from %s d where %s and (d.letter_done_at is null or d.letter_request = 'discard'))", deadLetters.SQL(), same), nil
 }
 
 // OutboxRow locates the original of a dead letter, for statements that an operator runs.
@@ -119,7 +119,7 @@ type OutboxRow struct {
 
 // OutboxRow returns the outbox row of a dead letter, or nil if it was deleted, the event is a logical
 // message, or the outbox is unreadable.
-func (a *Admin) OutboxRow(ctx context.Context, letter int64) (*OutboxRow, error) {
+func (a *Admin) OutboxRow(ctx context.Context, deadLetter int64) (*OutboxRow, error) {
 	same, err := For(&a.outbox).sameRow(&a.schema, a.info)
 	if err != nil {
 		return nil, err
@@ -127,9 +127,9 @@ func (a *Admin) OutboxRow(ctx context.Context, letter int64) (*OutboxRow, error)
 
 	keys := a.info.Model.Keys
 	id := Field{Name: keys.ID.Name}
-	witness := Field{Name: keys.Witness.Name}
+	secondaryKey := Field{Name: keys.SecondaryKey.Name}
 	err = postgres.Query(ctx, a.conn, fmt.Sprintf("select t.%s::text, t.%s::text from %s d join %s t on %s where d.letter = $1",
-		postgres.Ident(id.Name), postgres.Ident(witness.Name), a.Table(), a.outbox.Table.SQL(), same), letter).Scan(&id.Value, &witness.Value)
+		postgres.Ident(id.Name), postgres.Ident(secondaryKey.Name), a.Table(), a.outbox.Table.SQL(), same), deadLetter).Scan(&id.Value, &secondaryKey.Value)
 	if errors.Is(err, pgx.ErrNoRows) || postgres.IsRefused(a.conn, err) {
 		return nil, nil
 	}
@@ -138,8 +138,8 @@ func (a *Admin) OutboxRow(ctx context.Context, letter int64) (*OutboxRow, error)
 	}
 
 	row := &OutboxRow{Table: a.outbox.Table.SQL(), Key: []Field{id}, Columns: map[string]string{}}
-	if witness.Name != id.Name && witness.Value != nil {
-		row.Key = append(row.Key, witness)
+	if secondaryKey.Name != id.Name && secondaryKey.Value != nil {
+		row.Key = append(row.Key, secondaryKey)
 	}
 
 	for _, attribute := range a.schema.outbox {
@@ -157,7 +157,7 @@ func (st Store) sameRow(table *Schema, info table.Info) (string, error) {
 // sameRowAs is sameRow for a dead letter with another alias.
 func (st Store) sameRowAs(table *Schema, info table.Info, alias string) (string, error) {
 	var equal []string
-	for _, key := range slices.Compact([]settle.Key{info.Model.Keys.ID, info.Model.Keys.Witness}) {
+	for _, key := range slices.Compact([]settle.Key{info.Model.Keys.ID, info.Model.Keys.SecondaryKey}) {
 		if column, paired := table.pairs[key.Name]; paired {
 			equal = append(equal, key.Operators.Equal(alias+"."+postgres.Ident(column.Name), "t."+postgres.Ident(key.Name)))
 		}

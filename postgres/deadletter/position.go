@@ -22,7 +22,7 @@ func (st Store) RepairAfterMove(ctx context.Context, conn *pgx.Conn, info table.
 	if err := st.clearForeignPositions(ctx, conn, info, s.alive); err != nil {
 		return err
 	}
-	return st.advanceLetterSequence(ctx, conn, s.alive)
+	return st.advanceDeadLetterSequence(ctx, conn, s.alive)
 }
 
 // beyondWALSQL is the condition that the position of a dead letter lies beyond the end of this server's WAL. A dead letter
@@ -77,9 +77,9 @@ func (st Store) clearPositions(ctx context.Context, conn *pgx.Conn, condition st
 // table, as in a relay that halts, it logs the statement instead.
 func (st Store) CheckLastPosition(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error {
 	name := st.outbox.Table.DeadLetters()
-	var letter int64
+	var deadLetter int64
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:last-beyond */
-SELECT letter FROM (SELECT letter, letter_position FROM %s ORDER BY letter DESC LIMIT 1) l WHERE %s`, name.SQL()+st.whereInShard(), beyondWALSQL)).Scan(&letter)
+SELECT letter FROM (SELECT letter, letter_position FROM %s ORDER BY letter DESC LIMIT 1) l WHERE %s`, name.SQL()+st.whereInShard(), beyondWALSQL)).Scan(&deadLetter)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
 		return nil // ReadSchema reports a missing or unusable table
@@ -90,7 +90,7 @@ SELECT letter FROM (SELECT letter, letter_position FROM %s ORDER BY letter DESC 
 	err = st.clearPositions(ctx, conn, "false", context.Context.Err) // the caller keeps the lock's connection alive
 	if postgres.IsPermissionDenied(err) {
 		log.Warn("dead letters have WAL positions of another server, and this role cannot clear them: a later start could skip events",
-			"remedy", "run as the table's owner:"+postgres.ShowSQL("UPDATE %s SET letter_position = NULL WHERE letter <= %d", name.SQL(), letter))
+			"remedy", "run as the table's owner:"+postgres.ShowSQL("UPDATE %s SET letter_position = NULL WHERE letter <= %d", name.SQL(), deadLetter))
 		return nil
 	}
 	return err
@@ -99,9 +99,9 @@ SELECT letter FROM (SELECT letter, letter_position FROM %s ORDER BY letter DESC 
 // sequenceStep bounds the sequence values that one statement consumes.
 const sequenceStep = 20_000
 
-// advanceLetterSequence makes new dead letters sort after the existing ones. Logical replication
+// advanceDeadLetterSequence makes new dead letters sort after the existing ones. Logical replication
 // and most migration services copy rows, but not sequences.
-func (st Store) advanceLetterSequence(ctx context.Context, conn *pgx.Conn, alive func(context.Context) error) error {
+func (st Store) advanceDeadLetterSequence(ctx context.Context, conn *pgx.Conn, alive func(context.Context) error) error {
 	table := st.outbox.Table.DeadLetters().SQL()
 	advance := "setval(name, greatest(nextval(name), last))"
 	if !st.outbox.Shard.Whole() { // setval could undo the nextval of another shard
@@ -114,7 +114,7 @@ func (st Store) advanceLetterSequence(ctx context.Context, conn *pgx.Conn, alive
 SELECT coalesce(name, ''), last, CASE WHEN has_sequence_privilege(name, 'UPDATE') THEN `+advance+` ELSE 0 END
 FROM (SELECT pg_get_serial_sequence($1, 'letter'), coalesce(max(letter), 0) FROM `+table+`) s (name, last)`, table).Scan(&sequence, &last, &reached)
 	for step := int64(1); err == nil && reached < last; step = min(2*step, sequenceStep) {
-		reached, err = consumeLetterNumbers(ctx, conn, table, step)
+		reached, err = consumeDeadLetterNumbers(ctx, conn, table, step)
 		if err == nil {
 			err = alive(ctx)
 		}
@@ -133,9 +133,9 @@ FROM (SELECT pg_get_serial_sequence($1, 'letter'), coalesce(max(letter), 0) FROM
 	return nil
 }
 
-// consumeLetterNumbers advances the identity sequence without a privilege on it, by an INSERT that
+// consumeDeadLetterNumbers advances the identity sequence without a privilege on it, by an INSERT that
 // it rolls back. It returns the highest unused number that it drew, or 0.
-func consumeLetterNumbers(ctx context.Context, conn *pgx.Conn, table string, n int64) (reached int64, err error) {
+func consumeDeadLetterNumbers(ctx context.Context, conn *pgx.Conn, table string, n int64) (reached int64, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 

@@ -27,7 +27,7 @@ type Repair struct {
 }
 
 // MissingValues returns the values that an operator must supply before a dead letter can be published.
-func (a *Admin) MissingValues(ctx context.Context, letter int64) ([]MissingValue, error) {
+func (a *Admin) MissingValues(ctx context.Context, deadLetter int64) ([]MissingValue, error) {
 	s := &a.schema
 	if !s.hasRest {
 		return nil, nil
@@ -37,35 +37,35 @@ func (a *Admin) MissingValues(ctx context.Context, letter int64) ([]MissingValue
 	for _, e := range s.essentials {
 		var missing, hasTopic bool
 		list := fmt.Sprintf("(%s or %s) is true, %s is not null", s.missingSQL("l", e), s.unsuppliedSQL("l", e), s.displaySQL("l", s.names.Topic))
-		if err := a.read(ctx, letter, list, &missing, &hasTopic); err != nil {
+		if err := a.read(ctx, deadLetter, list, &missing, &hasTopic); err != nil {
 			return nil, err
 		}
 		if !missing {
 			continue
 		}
 
-		stored, err := a.unreadValues(ctx, letter, e)
+		stored, err := a.unreadValues(ctx, deadLetter, e)
 		if err != nil {
 			return nil, err
 		}
 
-		all = append(all, MissingValue{Name: e.noun(), Column: e.column, Repairs: a.repairs(letter, e, stored, hasTopic)})
+		all = append(all, MissingValue{Name: e.noun(), Column: e.column, Repairs: a.repairs(deadLetter, e, stored, hasTopic)})
 	}
 	return all, nil
 }
 
 // read scans a list of expressions on dead letter l.
-func (a *Admin) read(ctx context.Context, letter int64, list string, into ...any) error {
-	if err := postgres.Query(ctx, a.conn, fmt.Sprintf("select %s from %s l where letter = $1", list, a.Table()), letter).Scan(into...); err != nil {
+func (a *Admin) read(ctx context.Context, deadLetter int64, list string, into ...any) error {
+	if err := postgres.Query(ctx, a.conn, fmt.Sprintf("select %s from %s l where letter = $1", list, a.Table()), deadLetter).Scan(into...); err != nil {
 		return fmt.Errorf("read %s: %w", a.Table(), err)
 	}
 	return nil
 }
 
-func (a *Admin) repairs(letter int64, e essential, stored map[string]string, hasTopic bool) (all []Repair) {
+func (a *Admin) repairs(deadLetter int64, e essential, stored map[string]string, hasTopic bool) (all []Repair) {
 	s := &a.schema
 	add := func(condition, rest string) {
-		all = append(all, Repair{Condition: condition, SQL: fmt.Sprintf("update %s set letter_rest = %s where letter = %d", a.Table(), rest, letter)})
+		all = append(all, Repair{Condition: condition, SQL: fmt.Sprintf("update %s set letter_rest = %s where letter = %d", a.Table(), rest, deadLetter)})
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
@@ -95,9 +95,9 @@ func (s *Schema) supplySQL(e essential, text string) string {
 }
 
 // unreadValues returns the values of a dead letter that may be the missing one, as SQL of type text by their former column names.
-func (a *Admin) unreadValues(ctx context.Context, letter int64, e essential) (map[string]string, error) {
+func (a *Admin) unreadValues(ctx context.Context, deadLetter int64, e essential) (map[string]string, error) {
 	var rest storedRest
-	if err := a.read(ctx, letter, "coalesce(letter_rest, '{}')", &rest); err != nil {
+	if err := a.read(ctx, deadLetter, "coalesce(letter_rest, '{}')", &rest); err != nil {
 		return nil, err
 	}
 
@@ -109,7 +109,7 @@ func (a *Admin) unreadValues(ctx context.Context, letter int64, e essential) (ma
 	for _, name := range a.schema.predecessors(e) {
 		var filled, isBytea bool
 		column := postgres.Ident(name)
-		if err := a.read(ctx, letter, fmt.Sprintf("%[1]s is not null, pg_typeof(%[1]s) = 'bytea'::regtype", column), &filled, &isBytea); err != nil {
+		if err := a.read(ctx, deadLetter, fmt.Sprintf("%[1]s is not null, pg_typeof(%[1]s) = 'bytea'::regtype", column), &filled, &isBytea); err != nil {
 			return nil, err
 		}
 

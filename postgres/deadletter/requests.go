@@ -45,16 +45,16 @@ func (a *Admin) Retryable(ctx context.Context, s Selection, p state.Pause) (bool
 // Request stores a request in one transaction, and notifies the leader. A retry is stored only for poison
 // rows; the others are published once they are unblocked.
 func (a *Admin) Request(ctx context.Context, request string, s Selection, progress Progress) error {
-	letters := s.Numbers
+	deadLetters := s.Numbers
 	if request == Retry {
-		letters = s.poison
+		deadLetters = s.poison
 	}
 
 	sql := fmt.Sprintf("update %s set letter_request = $2 where %s and %s", a.Table(), inChunkSQL, openSQL)
 	err := For(&a.outbox).storeRequest(ctx, a.conn, func() (bool, error) {
 		done := 0
-		for chunk := range letters.chunks {
-			progress(done, letters.Len())
+		for chunk := range deadLetters.chunks {
+			progress(done, deadLetters.Len())
 			if _, err := postgres.Write(ctx, a.conn, sql, chunk, request); err != nil {
 				return false, err
 			}

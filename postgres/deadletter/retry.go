@@ -159,7 +159,7 @@ func (st Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schem
 	sameID := schema.Keys.ID.Operators.Equal("l."+id, "r.id::"+schema.Keys.ID.Type) // unlike a comparison of text, it can use the unique index
 
 	// The secondary key is NULL if the dead letter is older than that column's NOT NULL constraint.
-	secondary := schema.Keys.Witness
+	secondary := schema.Keys.SecondaryKey
 	sameEvent := fmt.Sprintf("coalesce(%s, concat(l.%s) = r.event_id)", secondary.Operators.Equal("l."+event, "nullif(r.event_id, '')::"+secondary.Type), event)
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:refused */ UPDATE %s l `+
 		`SET letter_reason = r.reason, letter_topic = nullif(r.topic, ''), letter_code = nullif(r.code, ''), letter_error = nullif(r.error, ''),

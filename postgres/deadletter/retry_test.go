@@ -15,9 +15,9 @@ func TestResultsOfRetries(t *testing.T) {
 	r := newRig(t, plainOutbox)
 	t.Run("published", func(t *testing.T) {
 		published := []checkpoint.Pending{{Row: rowOf(1, 1)}, {Row: rowOf(2, 2)}, {Row: rowOf(3, 99)}, {Row: rowOf(99, 4)}}
-		r.check(t, []example{{want: "completed"}, {letter: done, want: "unchanged"}, {want: "open"}, {want: "open"}}, func() results {
+		r.check(t, []example{{want: "completed"}, {deadLetter: done, want: "unchanged"}, {want: "open"}, {want: "open"}}, func() results {
 			must(t, r.store.MarkPublished(t.Context(), r.Conn, r.Info, published))
-			return r.letters(t, doneSQL)
+			return r.deadLetters(t, doneSQL)
 		})
 	})
 
@@ -29,33 +29,33 @@ func TestResultsOfRetries(t *testing.T) {
 		}
 
 		r.check(t, []example{
-			{letter: retry, want: "poison/2"},
-			{letter: behind, want: "poison/2"},
-			{letter: discard, want: "poison/2/discard"},
-			{letter: retry, want: "poison/1/retry"},
-			{letter: retry, want: "poison/1/retry"},
-			{letter: and(retry, "event_id = NULL"), want: "poison/2"},
-			{letter: and(retry, "event_id = NULL"), want: "poison/1/retry"},
+			{deadLetter: retry, want: "poison/2"},
+			{deadLetter: behind, want: "poison/2"},
+			{deadLetter: discard, want: "poison/2/discard"},
+			{deadLetter: retry, want: "poison/1/retry"},
+			{deadLetter: retry, want: "poison/1/retry"},
+			{deadLetter: and(retry, "event_id = NULL"), want: "poison/2"},
+			{deadLetter: and(retry, "event_id = NULL"), want: "poison/1/retry"},
 		}, func() results {
 			must(t, r.store.RecordFailures(t.Context(), r.Conn, r.schema, failed))
-			return r.letters(t, "concat_ws('/', letter_reason, letter_attempts, letter_request)")
+			return r.deadLetters(t, "concat_ws('/', letter_reason, letter_attempts, letter_request)")
 		})
 	})
 
 	t.Run("postponed", func(t *testing.T) {
 		r.check(t, []example{
-			{letter: retry, want: "behind"},
-			{letter: and(retry, "letter_topic = 'paused'"), want: "paused"},
-			{letter: and(retry, noTopic), want: "poison"},
-			{letter: and(retry, done), want: "poison/retry"},
-			{letter: discard, want: "poison/discard"},
+			{deadLetter: retry, want: "behind"},
+			{deadLetter: and(retry, "letter_topic = 'paused'"), want: "paused"},
+			{deadLetter: and(retry, noTopic), want: "poison"},
+			{deadLetter: and(retry, done), want: "poison/retry"},
+			{deadLetter: discard, want: "poison/discard"},
 			{want: "poison"},
 		}, func() results {
 			changed, err := r.store.Postpone(t.Context(), r.Conn, r.schema, r.survey(t), "{paused}")
 			if err != nil || !changed {
 				t.Errorf("Postpone = %t, %v", changed, err)
 			}
-			return r.letters(t, "concat_ws('/', letter_reason, letter_request)")
+			return r.deadLetters(t, "concat_ws('/', letter_reason, letter_request)")
 		})
 	})
 }
@@ -67,14 +67,14 @@ func TestRequests(t *testing.T) {
 	ctx := t.Context()
 	t.Run("topic has appeared", func(t *testing.T) {
 		r.check(t, []example{
-			{letter: missingTopic, want: "retry"},
-			{letter: and(missingTopic, "letter_topic = 'still-missing'")},
-			{letter: and(missingTopic, noTopic)},
-			{letter: and(missingTopic, done)},
-			{letter: and(missingTopic, behind)},
-			{letter: and(missingTopic, discard), want: "discard"},
-			{letter: "letter_code = 'size', letter_topic = 'present'"},
-			{letter: "letter_code = 'size'"},
+			{deadLetter: missingTopic, want: "retry"},
+			{deadLetter: and(missingTopic, "letter_topic = 'still-missing'")},
+			{deadLetter: and(missingTopic, noTopic)},
+			{deadLetter: and(missingTopic, done)},
+			{deadLetter: and(missingTopic, behind)},
+			{deadLetter: and(missingTopic, discard), want: "discard"},
+			{deadLetter: "letter_code = 'size', letter_topic = 'present'"},
+			{deadLetter: "letter_code = 'size'"},
 		}, func() results {
 			topics, err := r.store.AwaitedTopics(ctx, r.Conn)
 			if slices.Sort(topics); err != nil || !slices.Equal(topics, []string{"still-missing", "t"}) {
@@ -83,7 +83,7 @@ func TestRequests(t *testing.T) {
 
 			_, err = r.store.RetryTopics(ctx, r.Conn, []string{"t"})
 			must(t, err)
-			return r.letters(t, "letter_request")
+			return r.deadLetters(t, "letter_request")
 		})
 	})
 
@@ -96,15 +96,15 @@ func TestRequests(t *testing.T) {
 			must(t, err)
 			r.Exec(t, meanwhile)
 			must(t, admin.Request(ctx, request, s, func(int, int) {}))
-			return r.letters(t, "letter_request")
+			return r.deadLetters(t, "letter_request")
 		}
 	}
 
 	t.Run("operator", func(t *testing.T) {
 		// A dead letter that is reopened or completed after the selection gets no request.
 		const swap = "UPDATE outbox_dead_letter SET letter_done_at = CASE id WHEN 4 THEN now() END"
-		r.check(t, []example{{want: "retry"}, {letter: behind}, {letter: done}, {}}, request(deadletter.Retry, deadletter.Filter{}, swap))
-		r.check(t, []example{{want: "discard"}, {letter: behind, want: "discard"}, {letter: done}, {}}, request(deadletter.Discard, deadletter.Filter{}, swap))
+		r.check(t, []example{{want: "retry"}, {deadLetter: behind}, {deadLetter: done}, {}}, request(deadletter.Retry, deadletter.Filter{}, swap))
+		r.check(t, []example{{want: "discard"}, {deadLetter: behind, want: "discard"}, {deadLetter: done}, {}}, request(deadletter.Discard, deadletter.Filter{}, swap))
 	})
 
 	t.Run("filters", func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestRequests(t *testing.T) {
 			{Codes: []string{"size"}},
 			{Since: day(2), Until: day(3)},
 		} {
-			r.check(t, []example{{letter: first, want: "discard"}, {letter: "letter_held_at = '2001-01-01 00:00Z'"}, {letter: "letter_held_at = '2001-01-03 00:00Z'"}},
+			r.check(t, []example{{deadLetter: first, want: "discard"}, {deadLetter: "letter_held_at = '2001-01-01 00:00Z'"}, {deadLetter: "letter_held_at = '2001-01-03 00:00Z'"}},
 				request(deadletter.Discard, f, ""))
 		}
 	})
@@ -140,9 +140,9 @@ func TestCopyQueue(t *testing.T) {
 		{want: "copied"},
 		{want: "due"}, // locked when it is read
 		{want: "due"}, // locked when it is marked
-		{letter: paused, want: "due"},
-		{letter: and(old, "letter_tried_at = '2002-02-02'"), want: "copied"}, // it has failed again
-		{letter: and(old, "letter_tried_at = '2001-01-01'"), want: "copied"},
+		{deadLetter: paused, want: "due"},
+		{deadLetter: and(old, "letter_tried_at = '2002-02-02'"), want: "copied"}, // it has failed again
+		{deadLetter: and(old, "letter_tried_at = '2001-01-01'"), want: "copied"},
 	}, func() results {
 		unlock := r.Lock(t, "outbox_dead_letter", "id = 2")
 		copies, err := queue.Next(ctx)
@@ -156,6 +156,6 @@ func TestCopyQueue(t *testing.T) {
 		}
 		defer r.Lock(t, "outbox_dead_letter", "id = 3")()
 		must(t, queue.MarkDone(ctx, copies))
-		return r.letters(t, "CASE WHEN letter_copied_at = greatest(letter_held_at, letter_tried_at) THEN 'copied' ELSE 'due' END")
+		return r.deadLetters(t, "CASE WHEN letter_copied_at = greatest(letter_held_at, letter_tried_at) THEN 'copied' ELSE 'due' END")
 	})
 }

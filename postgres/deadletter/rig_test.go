@@ -57,9 +57,9 @@ var everything = deadletter.Range{First: 0, Last: 1 << 40}
 // example is a dead letter, and what a statement should make of it. Unless its assignments say otherwise, the nth
 // is an open poison row of topic t, with n as its id and its key.
 type example struct {
-	letter string // SQL assignments
-	row    string // if set, it has a pending outbox row, to which these assignments apply
-	want   string
+	deadLetter string // SQL assignments
+	row        string // if set, it has a pending outbox row, to which these assignments apply
+	want       string
 }
 
 // Assignments for an example.
@@ -95,8 +95,8 @@ func (r *rig) fill(t *testing.T, step int, examples ...example) {
 		values := fmt.Sprintf("%d, '%s', '%[1]d', '{}'", n, eventID(n))
 		sql = append(sql, fmt.Sprintf(`INSERT INTO outbox_dead_letter (%s, letter, letter_key, letter_topic, letter_reason)
 			OVERRIDING SYSTEM VALUE VALUES (%s, %d, '%d', 't', 'poison')`, columns, values, 1+i*step, n))
-		if e.letter != "" {
-			sql = append(sql, fmt.Sprintf("UPDATE outbox_dead_letter SET %s WHERE id = %d", e.letter, n))
+		if e.deadLetter != "" {
+			sql = append(sql, fmt.Sprintf("UPDATE outbox_dead_letter SET %s WHERE id = %d", e.deadLetter, n))
 		}
 		if e.row != "" {
 			sql = append(sql, fmt.Sprintf("INSERT INTO outbox (%s) VALUES (%s); UPDATE outbox SET %s WHERE id = %d", columns, values, e.row, n))
@@ -117,7 +117,7 @@ func (r *rig) check(t *testing.T, examples []example, run func() results) {
 		got := run()
 		for i, e := range examples {
 			if got[i+1] != e.want {
-				t.Errorf("dead letter %d {%s} with the row {%s}, numbered in steps of %d: got %q, want %q", i+1, e.letter, e.row, step, got[i+1], e.want)
+				t.Errorf("dead letter %d {%s} with the row {%s}, numbered in steps of %d: got %q, want %q", i+1, e.deadLetter, e.row, step, got[i+1], e.want)
 			}
 		}
 	}
@@ -137,8 +137,8 @@ func (r *rig) read(t *testing.T, query string) results {
 	return all
 }
 
-// letters returns the value of an expression for each dead letter.
-func (r *rig) letters(t *testing.T, expression string) results {
+// deadLetters returns the value of an expression for each dead letter.
+func (r *rig) deadLetters(t *testing.T, expression string) results {
 	t.Helper()
 	return r.read(t, "SELECT id, "+expression+" FROM outbox_dead_letter")
 }

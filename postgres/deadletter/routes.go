@@ -22,7 +22,7 @@ import (
 // table caches the router's result. The row or the settings may have changed since, so each session
 // routes the dead letters again before it uses that cache.
 type Route struct {
-	Letter     int64
+	DeadLetter int64
 	Topic      string // "" if unknown
 	Key        []byte // in the table's KeyFormat; nil if there is none or it is unknown
 	KeyUnknown bool
@@ -120,11 +120,11 @@ func (s *Schema) StoredRoute(ev *outbox.Event) (Route, error) {
 	s.markUnreadKey(ev, ev.Columns[first-1].Text)
 
 	parts := ev.Columns[first:]
-	letter, err := strconv.ParseInt(string(parts[0].Text), 10, 64)
+	deadLetter, err := strconv.ParseInt(string(parts[0].Text), 10, 64)
 	if err != nil {
 		return Route{}, fmt.Errorf("read the number of a dead letter: %w", err)
 	}
-	return Route{Letter: letter, Topic: string(parts[1].Text), Key: s.KeyFormat.Stored(parts[2].Text), KeyUnknown: string(parts[3].Text) == "true"}, nil
+	return Route{DeadLetter: deadLetter, Topic: string(parts[1].Text), Key: s.KeyFormat.Stored(parts[2].Text), KeyUnknown: string(parts[3].Text) == "true"}, nil
 }
 
 // Horizon separates the dead letters that a relay has routed from those that were written or changed
@@ -166,12 +166,12 @@ func (st Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, schema Schema,
 	}
 
 	name := st.outbox.Table.DeadLetters()
-	letters := make([]int64, len(routes))
+	deadLetters := make([]int64, len(routes))
 	topics := make([]string, len(routes))
 	keys := make([]*string, len(routes))
 	unknown := make([]bool, len(routes))
 	for i, r := range routes {
-		letters[i] = r.Letter
+		deadLetters[i] = r.DeadLetter
 		topics[i] = r.Topic
 		unknown[i] = r.KeyUnknown
 		if r.Key != nil {
@@ -194,7 +194,7 @@ func (st Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, schema Schema,
 
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET %s
 		FROM unnest($1::bigint[], $2::text[], $3::text[], $4::boolean[]) r (letter, topic, key, unknown) WHERE l.letter = r.letter`, name.SQL(), set)+
-		st.outbox.GuardSQL("AND"), letters, topics, keys, unknown)
+		st.outbox.GuardSQL("AND"), deadLetters, topics, keys, unknown)
 	if err != nil {
 		return fmt.Errorf("update the topics and keys of dead letters: %w", err)
 	}

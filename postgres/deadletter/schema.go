@@ -99,7 +99,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 		return schema, why, nil
 	}
 
-	for _, key := range []settle.Key{info.Model.Keys.ID, info.Model.Keys.Witness} {
+	for _, key := range []settle.Key{info.Model.Keys.ID, info.Model.Keys.SecondaryKey} {
 		if _, paired := schema.pairs[key.Name]; !paired {
 			why = fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, "+
 				"then drop it and run %s", name, key.Name, st.outbox.Command("migrate up"))
@@ -117,14 +117,14 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 	schema.KeyFormat = schema.keyFormat(conn.PgConn().ParameterStatus("server_encoding"))
 
 	schema.Keys.ID.Name = schema.Writes.ID
-	if event, paired := schema.pairs[info.Model.Keys.Witness.Name]; paired {
-		schema.Keys.Witness.Name = event.Name
+	if event, paired := schema.pairs[info.Model.Keys.SecondaryKey.Name]; paired {
+		schema.Keys.SecondaryKey.Name = event.Name
 		schema.Writes.EventID = event.Name
 	}
 
 	schema.Writes.Open = info.Model.PendingSQL("(w.o)")
 	schema.Writes.Unique = postgres.Ident(schema.Writes.ID)
-	if info.Model.Keys.Witness.Name == st.outbox.Columns.EventID && st.outbox.Columns.EventID != st.outbox.Columns.ID {
+	if info.Model.Keys.SecondaryKey.Name == st.outbox.Columns.EventID && st.outbox.Columns.EventID != st.outbox.Columns.ID {
 		schema.Writes.Unique += ", " + postgres.Ident(schema.Writes.EventID)
 	} else if info.Model.HasIntegerID() && schema.hasRest {
 		schema.allowReusedIDs()
@@ -185,8 +185,8 @@ func (st Store) readColumns(ctx context.Context, conn *pgx.Conn, info table.Info
 	return st.matchColumns(info, schema, st.outbox.QueueAttributes(ctx, postgres.NewBatch(conn)))
 }
 
-func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() (all, letters []attribute, err error)) (why string, err error) {
-	all, letters, err := attributes()
+func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() (all, deadLetters []attribute, err error)) (why string, err error) {
+	all, deadLetters, err := attributes()
 	if err != nil {
 		return "", err
 	}
@@ -194,13 +194,13 @@ func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() 
 	schema.store = st
 	schema.info = info
 	schema.names = st.outbox.Columns
-	schema.pairs = table.MatchColumns(all, letters)
+	schema.pairs = table.MatchColumns(all, deadLetters)
 	schema.DecoderOptions = info.Model.DecoderOptions
 	schema.DecoderOptions.ByteaPrefix = byteaPrefix
 	schema.outbox = slices.DeleteFunc(all, func(a attribute) bool { return a.Dropped })
 
-	copied := slices.IndexFunc(letters, func(l attribute) bool { return l.Name == OrderColumn })
-	for i, l := range letters {
+	copied := slices.IndexFunc(deadLetters, func(l attribute) bool { return l.Name == OrderColumn })
+	for i, l := range deadLetters {
 		switch {
 		case l.Dropped:
 		case l.Name == "letter_rest":

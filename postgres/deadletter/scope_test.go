@@ -31,9 +31,9 @@ func (r *rig) inShard(id shard.ID) deadletter.Store {
 
 // scoped is a statement, and a dead letter that it finds or changes.
 type scoped struct {
-	letter    string
-	allShards bool // the caller selects the dead letters
-	run       func(deadletter.Store, deadletter.Survey) (found bool, err error)
+	deadLetter string
+	allShards  bool // the caller selects the dead letters
+	run        func(deadletter.Store, deadletter.Survey) (found bool, err error)
 }
 
 func (r *rig) statements(ctx context.Context) map[string]scoped {
@@ -48,53 +48,53 @@ func (r *rig) statements(ctx context.Context) map[string]scoped {
 	}
 
 	return map[string]scoped{
-		"Survey": {letter: behind, run: func(st store, _ survey) (bool, error) {
+		"Survey": {deadLetter: behind, run: func(st store, _ survey) (bool, error) {
 			s, err := st.Survey(ctx, r.Conn, r.schema, context.Context.Err)
 			return s.Count(deadletter.OpenRows) > 0, err
 		}},
-		"PublishableSQL": {letter: behind, run: func(st store, _ survey) (bool, error) { return exists(st.PublishableSQL(r.schema, true), "'{}'") }},
-		"ChangedSQL":     {letter: behind, run: func(st store, _ survey) (bool, error) { return exists(st.ChangedSQL(), "'{0,0,1}'") }},
-		"BlockedKeys": {letter: behind, run: func(st store, s survey) (bool, error) {
+		"PublishableSQL": {deadLetter: behind, run: func(st store, _ survey) (bool, error) { return exists(st.PublishableSQL(r.schema, true), "'{}'") }},
+		"ChangedSQL":     {deadLetter: behind, run: func(st store, _ survey) (bool, error) { return exists(st.ChangedSQL(), "'{0,0,1}'") }},
+		"BlockedKeys": {deadLetter: behind, run: func(st store, s survey) (bool, error) {
 			keys, _, err := st.BlockedKeys(ctx, r.Conn, r.schema, s, nil, 100)
 			return keys.Len() > 0, err
 		}},
-		"Completed": {letter: done, run: func(st store, s survey) (bool, error) {
+		"Completed": {deadLetter: done, run: func(st store, s survey) (bool, error) {
 			rows, _, err := st.Completed(ctx, r.Conn, r.schema, s)
 			return len(rows) > 0, err
 		}},
-		"LastPosition": {letter: positioned(at(16)), run: func(st store, _ survey) (bool, error) {
+		"LastPosition": {deadLetter: positioned(at(16)), run: func(st store, _ survey) (bool, error) {
 			p, err := st.LastPosition(ctx, r.Conn, false, 0)
 			return p.LSN != 0, err
 		}},
-		"RepairAfterMove": {letter: positioned(at(1 << 60)), run: func(st store, s survey) (bool, error) {
+		"RepairAfterMove": {deadLetter: positioned(at(1 << 60)), run: func(st store, s survey) (bool, error) {
 			return false, st.RepairAfterMove(ctx, r.Conn, r.Info, s)
 		}},
-		"CheckUnused": {letter: behind, run: func(st store, _ survey) (bool, error) {
+		"CheckUnused": {deadLetter: behind, run: func(st store, _ survey) (bool, error) {
 			_, err := st.CheckUnused(ctx, r.Conn, "")
 			if err != nil && strings.Contains(err.Error(), "dead letters wait") {
 				return true, nil
 			}
 			return false, err
 		}},
-		"Postpone": {letter: retry, run: func(st store, s survey) (bool, error) { return st.Postpone(ctx, r.Conn, r.schema, s, "{}") }},
-		"RetryTopics": {letter: missingTopic, run: func(st store, _ survey) (bool, error) {
+		"Postpone": {deadLetter: retry, run: func(st store, s survey) (bool, error) { return st.Postpone(ctx, r.Conn, r.schema, s, "{}") }},
+		"RetryTopics": {deadLetter: missingTopic, run: func(st store, _ survey) (bool, error) {
 			_, err := st.RetryTopics(ctx, r.Conn, []string{"t"})
 			return false, err
 		}},
-		"DeleteDiscardedRows": {letter: discard, run: func(st store, _ survey) (bool, error) {
+		"DeleteDiscardedRows": {deadLetter: discard, run: func(st store, _ survey) (bool, error) {
 			return false, st.DeleteDiscardedRows(ctx, r.Conn, r.Info, r.schema, everything)
 		}},
-		"CompleteDiscards": {letter: discard, run: func(st store, _ survey) (bool, error) {
+		"CompleteDiscards": {deadLetter: discard, run: func(st store, _ survey) (bool, error) {
 			_, err := st.CompleteDiscards(ctx, r.Conn, r.schema, everything)
 			return false, err
 		}},
-		"RecordFailures": {letter: retry, allShards: true, run: func(st store, _ survey) (bool, error) {
+		"RecordFailures": {deadLetter: retry, allShards: true, run: func(st store, _ survey) (bool, error) {
 			return false, st.RecordFailures(ctx, r.Conn, r.schema, []deadletter.Failure{{Row: rowOf(1, 1), Cause: settle.DeadLetter{Reason: settle.Poison}}})
 		}},
-		"UpdateRoutes": {letter: behind, allShards: true, run: func(st store, _ survey) (bool, error) {
-			return false, st.UpdateRoutes(ctx, r.Conn, r.schema, []deadletter.Route{{Letter: 1}})
+		"UpdateRoutes": {deadLetter: behind, allShards: true, run: func(st store, _ survey) (bool, error) {
+			return false, st.UpdateRoutes(ctx, r.Conn, r.schema, []deadletter.Route{{DeadLetter: 1}})
 		}},
-		"NewSettler": {letter: retry, allShards: true, run: func(st store, _ survey) (bool, error) {
+		"NewSettler": {deadLetter: retry, allShards: true, run: func(st store, _ survey) (bool, error) {
 			row := checkpoint.Row{RowID: 1}
 			row.EventID[15] = 1
 			_, err := st.NewSettler(r.Conn, r.Info, r.schema).Settle(ctx, []checkpoint.Pending{{Row: row}}, nil)
@@ -106,7 +106,7 @@ func (r *rig) statements(ctx context.Context) map[string]scoped {
 func TestStatementsKeepToTheirTableAndShard(t *testing.T) {
 	r := newRig(t, plainOutbox)
 	for name, c := range r.statements(t.Context()) {
-		r.fill(t, 1, example{letter: and(ownKey, c.letter), row: marked})
+		r.fill(t, 1, example{deadLetter: and(ownKey, c.deadLetter), row: marked})
 		s := r.survey(t)
 		const contents = "SELECT l::text FROM outbox_dead_letter l UNION ALL SELECT o::text FROM outbox o"
 		before := r.List(t, contents)
@@ -134,7 +134,7 @@ func TestStatementsKeepToTheirTableAndShard(t *testing.T) {
 	}
 
 	ctx := t.Context()
-	r.fill(t, 1, example{letter: done}, example{})
+	r.fill(t, 1, example{deadLetter: done}, example{})
 	storetest.ExpectGuard(t, "Purge", deadletter.For(r.Replaced()).Purge(ctx, r.Conn, r.Info, r.schema, everything))
 	r.ExpectGuardOf(t, "finish", func(o *table.Outbox) error {
 		return deadletter.For(o).MarkPublished(ctx, r.Conn, r.Info, []checkpoint.Pending{{Row: rowOf(2, 2)}})

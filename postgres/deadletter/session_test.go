@@ -35,14 +35,14 @@ func TestBlockedKeys(t *testing.T) {
 	r := newRig(t, plainOutbox)
 	examples := []example{
 		{want: "t"},
-		{letter: behind, want: "t"},
-		{letter: retry, want: "t"},
-		{letter: done},
-		{letter: paused},
-		{letter: "letter_topic = 'diverted'"},
-		{letter: noTopic, want: "t diverted"},
-		{letter: and(noTopic, paused), want: "t diverted"},
-		{letter: noKey},
+		{deadLetter: behind, want: "t"},
+		{deadLetter: retry, want: "t"},
+		{deadLetter: done},
+		{deadLetter: paused},
+		{deadLetter: "letter_topic = 'diverted'"},
+		{deadLetter: noTopic, want: "t diverted"},
+		{deadLetter: and(noTopic, paused), want: "t diverted"},
+		{deadLetter: noKey},
 	}
 	r.check(t, examples, func() results {
 		keys, _ := r.blockedKeys(t)
@@ -58,7 +58,7 @@ func TestBlockedKeys(t *testing.T) {
 	})
 
 	t.Run("position", func(t *testing.T) {
-		r.fill(t, 1, example{letter: positioned(at(20))})
+		r.fill(t, 1, example{deadLetter: positioned(at(20))})
 		keys, _ := r.blockedKeys(t)
 		if keys.Blocks("t", []byte("1"), at(10)) || !keys.Blocks("t", []byte("1"), at(30)) {
 			t.Error("the key is not blocked from the position of its dead letter on")
@@ -67,11 +67,11 @@ func TestBlockedKeys(t *testing.T) {
 
 	// An unknown key stands for the later keys of its topic, unless it is about to be published.
 	t.Run("unknown key", func(t *testing.T) {
-		for letter, want := range map[string]int{unknownKey: 1, and(unknownKey, retry): 2, and(unknownKey, behind): 2} {
-			r.fill(t, 1, example{letter: and(letter, positioned(at(20)))}, example{letter: positioned(at(10))})
+		for deadLetter, want := range map[string]int{unknownKey: 1, and(unknownKey, retry): 2, and(unknownKey, behind): 2} {
+			r.fill(t, 1, example{deadLetter: and(deadLetter, positioned(at(20)))}, example{deadLetter: positioned(at(10))})
 			keys, unknown := r.blockedKeys(t)
 			if keys.Len() != want || unknown != 1 || !keys.Blocks("t", []byte("new"), at(30)) || keys.Blocks("other", []byte("new"), at(30)) {
-				t.Errorf("{%s} gives %d keys and %d topics, want %d keys and all of topic t", letter, keys.Len(), unknown, want)
+				t.Errorf("{%s} gives %d keys and %d topics, want %d keys and all of topic t", deadLetter, keys.Len(), unknown, want)
 			}
 		}
 	})
@@ -89,7 +89,7 @@ func found[V any](rows map[checkpoint.Row]V) results {
 func TestRowsThatASessionSkips(t *testing.T) {
 	r := newRig(t, plainOutbox)
 	t.Run("completed", func(t *testing.T) {
-		r.check(t, []example{{}, {letter: retry}, {letter: done, want: "found"}, {letter: discard, want: "found"}}, func() results {
+		r.check(t, []example{{}, {deadLetter: retry}, {deadLetter: done, want: "found"}, {deadLetter: discard, want: "found"}}, func() results {
 			rows, _, err := r.store.Completed(t.Context(), r.Conn, r.schema, r.survey(t))
 			must(t, err)
 			return found(rows)
@@ -98,7 +98,7 @@ func TestRowsThatASessionSkips(t *testing.T) {
 
 	t.Run("unblocking", func(t *testing.T) {
 		for blocksKeys, withKey := range map[bool]string{true: "", false: "found"} {
-			r.check(t, []example{{want: withKey}, {letter: noKey, want: "found"}, {letter: and(noKey, done)}, {letter: and(noKey, paused)}}, func() results {
+			r.check(t, []example{{want: withKey}, {deadLetter: noKey, want: "found"}, {deadLetter: and(noKey, done)}, {deadLetter: and(noKey, paused)}}, func() results {
 				rows, _, err := r.store.Unblocking(t.Context(), r.Conn, r.schema, r.survey(t), blocksKeys)
 				must(t, err)
 				return found(rows)
@@ -111,8 +111,8 @@ func TestRowsThatASessionSkips(t *testing.T) {
 		must(t, err)
 		r.check(t, []example{
 			{row: marked, want: "skipped"},
-			{row: marked, letter: and(done, discard), want: "skipped"},
-			{row: marked, letter: done},
+			{row: marked, deadLetter: and(done, discard), want: "skipped"},
+			{row: marked, deadLetter: done},
 			{row: and(marked, "id = 99")},
 			{row: and(marked, "event_id = gen_random_uuid()")},
 		}, func() results {
@@ -121,10 +121,10 @@ func TestRowsThatASessionSkips(t *testing.T) {
 	})
 
 	t.Run("relay that halts", func(t *testing.T) {
-		for letter, refused := range map[string]bool{behind: true, retry: true, done: false, discard: false} {
-			r.fill(t, 1, example{letter: letter})
+		for deadLetter, refused := range map[string]bool{behind: true, retry: true, done: false, discard: false} {
+			r.fill(t, 1, example{deadLetter: deadLetter})
 			if _, err := r.store.CheckUnused(t.Context(), r.Conn, ""); (err != nil) != refused {
-				t.Errorf("{%s} gives the error %v, want a refusal: %t", letter, err, refused)
+				t.Errorf("{%s} gives the error %v, want a refusal: %t", deadLetter, err, refused)
 			}
 		}
 	})
@@ -142,12 +142,12 @@ func TestRoutes(t *testing.T) {
 		return strings.Join(ids, " ")
 	}
 
-	r.fill(t, 1, example{}, example{}, example{letter: done}, example{letter: unknownKey}, example{})
+	r.fill(t, 1, example{}, example{}, example{deadLetter: done}, example{deadLetter: unknownKey}, example{})
 	if got := changed(1, 0, 4); got != "2 4" {
 		t.Errorf("the open dead letters after 1 and up to 4 are %q", got)
 	}
 
-	routes := []deadletter.Route{{Letter: 1, KeyUnknown: true}, {Letter: 4, Topic: "new", Key: []byte("known")}}
+	routes := []deadletter.Route{{DeadLetter: 1, KeyUnknown: true}, {DeadLetter: 4, Topic: "new", Key: []byte("known")}}
 	must(t, r.store.UpdateRoutes(ctx, r.Conn, r.schema, routes))
 	r.Expect(t, "SELECT concat_ws('/', letter_topic, letter_key, letter_rest -> 'key_unknown') FROM outbox_dead_letter ORDER BY letter",
 		"true t/2 t/3 new/known t/5")
@@ -176,7 +176,7 @@ func TestPositions(t *testing.T) {
 			and(valid, "letter_held_at = now() - interval '1 hour'"): 0,
 			and(valid, "letter_held_at = now() + interval '1 hour'"): 0,
 		} {
-			r.fill(t, 1, example{letter: positioned(at(8))}, example{letter: newest})
+			r.fill(t, 1, example{deadLetter: positioned(at(8))}, example{deadLetter: newest})
 			if got, err := r.store.LastPosition(ctx, r.Conn, true, 0); err != nil || got.LSN != want {
 				t.Errorf("{%s} gives %v, %v; want %v", newest, got.LSN, err, want)
 			}
@@ -187,23 +187,23 @@ func TestPositions(t *testing.T) {
 	t.Run("beyond the WAL", func(t *testing.T) {
 		check := func() results {
 			must(t, r.store.CheckLastPosition(ctx, r.Conn, slog.New(slog.DiscardHandler)))
-			return r.letters(t, keptSQL)
+			return r.deadLetters(t, keptSQL)
 		}
-		r.check(t, []example{{letter: beyondWAL}, {letter: valid, want: "kept"}, {letter: beyondWAL}}, check)
-		r.check(t, []example{{letter: beyondWAL, want: "kept"}, {letter: valid, want: "kept"}}, check)
+		r.check(t, []example{{deadLetter: beyondWAL}, {deadLetter: valid, want: "kept"}, {deadLetter: beyondWAL}}, check)
+		r.check(t, []example{{deadLetter: beyondWAL, want: "kept"}, {deadLetter: valid, want: "kept"}}, check)
 	})
 
 	t.Run("after a move", func(t *testing.T) {
 		r.Exec(t, "UPDATE walrelay_state SET system_id = 1")
 		r.check(t, []example{
-			{letter: valid},
-			{letter: and(valid, done), want: "kept"},
-			{letter: and(valid, paused), want: "kept"},
-			{letter: positioned(outbox.Position{Timeline: state.Moves(1).Timeline(1), LSN: 16}), want: "kept"},
-			{letter: and(beyondWAL, done)},
+			{deadLetter: valid},
+			{deadLetter: and(valid, done), want: "kept"},
+			{deadLetter: and(valid, paused), want: "kept"},
+			{deadLetter: positioned(outbox.Position{Timeline: state.Moves(1).Timeline(1), LSN: 16}), want: "kept"},
+			{deadLetter: and(beyondWAL, done)},
 		}, func() results {
 			must(t, r.store.RepairAfterMove(ctx, r.Conn, r.Info, r.survey(t)))
-			return r.letters(t, keptSQL)
+			return r.deadLetters(t, keptSQL)
 		})
 	})
 }

@@ -19,13 +19,13 @@ func (s Target) ProbeSQL(condition string) (setup, statement string) {
 
 	id, secondary := s.inputTypes()
 	wanted := fmt.Sprintf("select id::%s, event_id::%s, row_number() over () as n from (select %s, %s from %s where %s for update skip locked) r (id, event_id)",
-		id, secondary, pgx.Identifier{s.Keys.ID.Name}.Sanitize(), pgx.Identifier{s.Keys.Witness.Name}.Sanitize(), s.Table.SQL(), condition)
+		id, secondary, pgx.Identifier{s.Keys.ID.Name}.Sanitize(), pgx.Identifier{s.Keys.SecondaryKey.Name}.Sanitize(), s.Table.SQL(), condition)
 	change := s.expand(s.changeSQL("{wanted}", "wanted", "", "true"), "{wanted}", wanted)
 	return fmt.Sprintf("set local row_security = %t", s.Policies), searchpath.WithUserPath("/* walrelay:trial */ " + change + " select from touched")
 }
 
 // changeSQL returns the WITH clause of settleSQL, which makes the change. The SQL condition allowed can veto it.
-func (s Target) changeSQL(wanted, ready, letters, allowed string) string {
+func (s Target) changeSQL(wanted, ready, deadLetters, allowed string) string {
 	change := ""
 	unsettled := ""
 
@@ -38,7 +38,7 @@ func (s Target) changeSQL(wanted, ready, letters, allowed string) string {
 		panic("checkpoint: " + string(s.After) + " settles nothing")
 	}
 
-	if s.skipsMarked(letters) {
+	if s.skipsMarked(deadLetters) {
 		// CASE hides the condition from the planner. It could otherwise choose the partial polling
 		// index and scan the whole backlog for each row.
 		unsettled = "and case when " + s.Open("o") + " then true end"
@@ -51,7 +51,7 @@ func (s Target) changeSQL(wanted, ready, letters, allowed string) string {
 	return `
 		with wanted as (
 			` + wanted + `
-		), ` + letters + `locked as materialized (
+		), ` + deadLetters + `locked as materialized (
 			select w.n, l.* from ` + ready + ` w cross join lateral (
 				select o.tableoid as part, o.ctid as tuple, o.xmin as writer from {table} o
 				where {same} ` + unsettled + `
@@ -72,10 +72,12 @@ func (s Target) changeSQL(wanted, ready, letters, allowed string) string {
 
 // skipsMarked reports whether the statement leaves a marked row alone. A published row is deleted even if it is marked. A
 // marked row that was to be dead-lettered gets no dead letter, so the statement must report it, or its key would stay blocked.
-func (s Target) skipsMarked(letters string) bool { return s.After == checkpoint.Mark || letters != "" }
+func (s Target) skipsMarked(deadLetters string) bool {
+	return s.After == checkpoint.Mark || deadLetters != ""
+}
 
 // expand replaces the placeholders of a statement, and those in more.
 func (s Target) expand(statement string, more ...string) string {
 	return strings.NewReplacer(append(more, "{table}", s.Table.SQL(), "{id}", pgx.Identifier{s.Keys.ID.Name}.Sanitize(),
-		"{event_id}", pgx.Identifier{s.Keys.Witness.Name}.Sanitize(), "{same}", s.sameRowSQL(), "{guard}", s.Guard)...).Replace(statement)
+		"{event_id}", pgx.Identifier{s.Keys.SecondaryKey.Name}.Sanitize(), "{same}", s.sameRowSQL(), "{guard}", s.Guard)...).Replace(statement)
 }

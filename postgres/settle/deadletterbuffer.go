@@ -86,7 +86,7 @@ type DeadLetterColumns struct {
 type DeadLetterBuffer struct {
 	// OnResult, if set, is called on the Settler's goroutine once the fate of a dead letter is known. The result is
 	// Touched if the dead letter is stored. Otherwise it is Marked or RowGone, for a row that was marked or deleted first.
-	OnResult func(row checkpoint.Row, key []byte, letter DeadLetter, result Outcome)
+	OnResult func(row checkpoint.Row, key []byte, deadLetter DeadLetter, result Outcome)
 
 	blocksKeys     bool // a dead letter blocks later rows of its key
 	enabled        bool
@@ -187,23 +187,23 @@ func (buf *DeadLetterBuffer) BlockedKeys() *BlockedKeys {
 
 // Add queues a dead letter for the row and blocks its key on the dead letter's topic. If the key is
 // unknown, it blocks all keys of that topic.
-func (buf *DeadLetterBuffer) Add(row checkpoint.Row, key []byte, at outbox.Position, letter DeadLetter) {
+func (buf *DeadLetterBuffer) Add(row checkpoint.Row, key []byte, at outbox.Position, deadLetter DeadLetter) {
 	switch {
-	case !buf.blocksKeys, letter.Reason == Paused: // a pause already blocks the whole topic
-	case letter.KeyUnknown:
-		letter.reload = !buf.blocked.blocksAll(letter.Topic, at)
-		buf.blocked.BlockAll(letter.Topic, at)
+	case !buf.blocksKeys, deadLetter.Reason == Paused: // a pause already blocks the whole topic
+	case deadLetter.KeyUnknown:
+		deadLetter.reload = !buf.blocked.blocksAll(deadLetter.Topic, at)
+		buf.blocked.BlockAll(deadLetter.Topic, at)
 	default:
-		buf.blocked.Block(letter.Topic, key, at)
+		buf.blocked.Block(deadLetter.Topic, key, at)
 	}
 
 	buf.blockedCount.Store(int64(buf.blocked.Len()))
-	letter.Position = at
+	deadLetter.Position = at
 	if key != nil {
-		letter.key = new(string(key))
+		deadLetter.key = new(string(key))
 	}
 	if buf.encodeRow != nil {
-		letter.record = buf.encodeRow()
+		deadLetter.record = buf.encodeRow()
 	}
 
 	buf.mu.Lock()
@@ -212,11 +212,11 @@ func (buf *DeadLetterBuffer) Add(row checkpoint.Row, key []byte, at outbox.Posit
 	before, again := buf.mu.deadLetters[row]
 	if again && before.Position.LSN != 0 && before.Position.Before(at) { // the event was written twice
 		if before.Reason != Poison { // as in the table, only an unpublishable one is replaced
-			before.reload = before.reload || letter.Reason == Poison
+			before.reload = before.reload || deadLetter.Reason == Poison
 			buf.mu.deadLetters[row] = before
 			return
 		}
-		letter.reload = true
+		deadLetter.reload = true
 		again = false
 		buf.mu.queue = slices.DeleteFunc(buf.mu.queue, func(queued checkpoint.Row) bool { return queued == row })
 	}
@@ -231,9 +231,9 @@ func (buf *DeadLetterBuffer) Add(row checkpoint.Row, key []byte, at outbox.Posit
 		buf.mu.queue = slices.Insert(buf.mu.queue, i, row)
 	}
 
-	buf.mu.deadLetters[row] = letter
+	buf.mu.deadLetters[row] = deadLetter
 	buf.waiting.Store(int64(len(buf.mu.queue)))
-	buf.bytes.Add(letter.size() - before.size())
+	buf.bytes.Add(deadLetter.size() - before.size())
 }
 
 // usesRecord reports whether the statement receives the streamed row, and so needs no outbox row.
@@ -260,13 +260,13 @@ func (buf *DeadLetterBuffer) markRemoved(row checkpoint.Row) bool {
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 
-	letter, ok := buf.mu.deadLetters[row]
-	if !ok || letter.record == nil {
+	deadLetter, ok := buf.mu.deadLetters[row]
+	if !ok || deadLetter.record == nil {
 		return false
 	}
 
-	letter.gone = true
-	buf.mu.deadLetters[row] = letter
+	deadLetter.gone = true
+	buf.mu.deadLetters[row] = deadLetter
 	return true
 }
 
@@ -363,16 +363,16 @@ func (buf *DeadLetterBuffer) Counts() (keys, waiting int) {
 }
 
 // finish reports the fate of a dead letter, and dequeues it.
-func (buf *DeadLetterBuffer) finish(row checkpoint.Row, letter DeadLetter, result Outcome) {
+func (buf *DeadLetterBuffer) finish(row checkpoint.Row, deadLetter DeadLetter, result Outcome) {
 	if buf.OnResult != nil {
 		var key []byte
-		if letter.key != nil {
-			key = []byte(*letter.key)
+		if deadLetter.key != nil {
+			key = []byte(*deadLetter.key)
 		}
-		buf.OnResult(row, key, letter, result)
+		buf.OnResult(row, key, deadLetter, result)
 	}
 
-	buf.dequeue(row, letter.Position)
+	buf.dequeue(row, deadLetter.Position)
 }
 
 // dequeue removes a dead letter that has been written or is no longer needed. It keeps one from
@@ -381,13 +381,13 @@ func (buf *DeadLetterBuffer) dequeue(row checkpoint.Row, at outbox.Position) {
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 
-	letter, buffered := buf.mu.deadLetters[row]
-	if buffered && letter.Position != at {
+	deadLetter, buffered := buf.mu.deadLetters[row]
+	if buffered && deadLetter.Position != at {
 		return
 	}
 
-	buf.bytes.Add(-letter.size())
-	if letter.reload {
+	buf.bytes.Add(-deadLetter.size())
+	if deadLetter.reload {
 		buf.stale.Store(true)
 	}
 
@@ -418,8 +418,8 @@ func (buf *DeadLetterBuffer) lookup(rows []checkpoint.Pending) (queued map[int]D
 	indexes := make(map[checkpoint.Row]int)
 	queued = make(map[int]DeadLetter)
 	for i := range rows {
-		if letter, ok := buf.mu.deadLetters[rows[i].Row]; ok {
-			queued[i] = letter
+		if deadLetter, ok := buf.mu.deadLetters[rows[i].Row]; ok {
+			queued[i] = deadLetter
 			indexes[rows[i].Row] = i
 		}
 	}

@@ -37,7 +37,7 @@ func (s *Settler) deadLetterSQL() writesql.Builder {
 		FromRecord:       to.FromRecord,
 		Guard:            s.Guard,
 		IDOperators:      s.Keys.ID.Operators,
-		EventIDOperators: s.Keys.Witness.Operators,
+		EventIDOperators: s.Keys.SecondaryKey.Operators,
 	}
 }
 
@@ -53,13 +53,13 @@ func (s *Settler) writeDeadLettersSQL() string {
 // tryAgain is the outcome for a row that has to be passed to Settle again, although it is not locked.
 const tryAgain = Locked
 
-// letterBatch holds the rows of one statement that writes dead letters. Its slices are parallel.
-type letterBatch struct {
-	rows     []checkpoint.Pending
-	letters  []DeadLetter
-	records  []string // empty unless the row is deleted
-	outcomes []Outcome
-	unstored []bool // the row was already marked, and has no dead letter
+// deadLetterBatch holds the rows of one statement that writes dead letters. Its slices are parallel.
+type deadLetterBatch struct {
+	rows        []checkpoint.Pending
+	deadLetters []DeadLetter
+	records     []string // empty unless the row is deleted
+	outcomes    []Outcome
+	unstored    []bool // the row was already marked, and has no dead letter
 
 	written int // the statement has stopped at this index, because that row is missing
 }
@@ -70,17 +70,17 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []checkpoint.Pendin
 		due = distinctIDs(rows, due)
 	}
 
-	b := &letterBatch{
+	b := &deadLetterBatch{
 		outcomes: make([]Outcome, len(due)),
 		unstored: make([]bool, len(due)),
 		written:  len(due),
 	}
 	for _, i := range due {
 		b.rows = append(b.rows, rows[i])
-		b.letters = append(b.letters, queued[i])
+		b.deadLetters = append(b.deadLetters, queued[i])
 	}
 
-	args, err := s.letterArguments(ctx, b)
+	args, err := s.deadLetterArguments(ctx, b)
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []checkpoint.Pendin
 		}
 	}
 
-	if err := s.insertLetters(ctx, b, args); err != nil {
+	if err := s.insertDeadLetters(ctx, b, args); err != nil {
 		if explain := s.deadLetters.columns.Explain; explain != nil {
 			err = explain(ctx, s.conn, b.records, err)
 		}
@@ -108,27 +108,27 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []checkpoint.Pendin
 	return nil
 }
 
-// letterArguments returns the arrays for the parameters of writesql.Builder.Input.
-func (s *Settler) letterArguments(ctx context.Context, b *letterBatch) ([]any, error) {
+// deadLetterArguments returns the arrays for the parameters of writesql.Builder.Input.
+func (s *Settler) deadLetterArguments(ctx context.Context, b *deadLetterBatch) ([]any, error) {
 	var reasons, topics, positions, codes, messages, records []string
 	var keys []*string
 	encoding := s.conn.PgConn().ParameterStatus("server_encoding")
-	for _, letter := range b.letters {
+	for _, deadLetter := range b.deadLetters {
 		var position, record string
-		if letter.Position != (outbox.Position{}) {
-			position = letter.Position.String()
+		if deadLetter.Position != (outbox.Position{}) {
+			position = deadLetter.Position.String()
 		}
-		if letter.usesRecord() {
-			record = string(letter.record)
+		if deadLetter.usesRecord() {
+			record = string(deadLetter.record)
 		}
 
-		reasons = append(reasons, string(letter.Reason))
-		topics = append(topics, writesql.Storable(letter.Topic, encoding))
+		reasons = append(reasons, string(deadLetter.Reason))
+		topics = append(topics, writesql.Storable(deadLetter.Topic, encoding))
 		positions = append(positions, position)
-		codes = append(codes, writesql.Storable(letter.Code, encoding))
-		messages = append(messages, writesql.Storable(letter.Err, encoding))
+		codes = append(codes, writesql.Storable(deadLetter.Code, encoding))
+		messages = append(messages, writesql.Storable(deadLetter.Err, encoding))
 		records = append(records, record)
-		keys = append(keys, letter.key)
+		keys = append(keys, deadLetter.key)
 	}
 
 	if prepare := s.deadLetters.columns.Prepare; prepare != nil {
@@ -142,8 +142,8 @@ func (s *Settler) letterArguments(ctx context.Context, b *letterBatch) ([]any, e
 	return []any{ids, events, reasons, topics, positions, codes, messages, records, keys}, nil
 }
 
-// insertLetters runs the statement. A row for which it returns nothing keeps the outcome Touched.
-func (s *Settler) insertLetters(ctx context.Context, b *letterBatch, args []any) error {
+// insertDeadLetters runs the statement. A row for which it returns nothing keeps the outcome Touched.
+func (s *Settler) insertDeadLetters(ctx context.Context, b *deadLetterBatch, args []any) error {
 	result, err := s.conn.Query(ctx, s.writeDeadLettersSQL(), append(args, ordered(b.rows))...)
 	if err != nil {
 		return err
@@ -172,8 +172,8 @@ func (s *Settler) insertLetters(ctx context.Context, b *letterBatch, args []any)
 }
 
 // setMissing sets the outcome of a row that the statement has not found in its snapshot.
-func (b *letterBatch) setMissing(k int, snapshotText string) error {
-	if !b.letters[k].usesRecord() {
+func (b *deadLetterBatch) setMissing(k int, snapshotText string) error {
+	if !b.deadLetters[k].usesRecord() {
 		b.written = min(b.written, k)
 	}
 
@@ -191,9 +191,9 @@ func (b *letterBatch) setMissing(k int, snapshotText string) error {
 }
 
 // updateBuffer removes the dead letters from the buffer that are written, or never will be.
-func (s *Settler) updateBuffer(b *letterBatch) {
-	for k, letter := range b.letters {
-		if letter.gone && b.outcomes[k] != Marked {
+func (s *Settler) updateBuffer(b *deadLetterBatch) {
+	for k, deadLetter := range b.deadLetters {
+		if deadLetter.gone && b.outcomes[k] != Marked {
 			b.written = min(b.written, k) // this dead letter was not written, so no later one was
 		}
 	}
@@ -208,12 +208,12 @@ func (s *Settler) updateBuffer(b *letterBatch) {
 		case b.outcomes[k] == RowGone && p.XID == 0:
 			// The row was deleted after it was polled, so its dead letter can never be written.
 			// Drop it from the queue, and have the blocked keys reloaded to unblock its key.
-			s.deadLetters.finish(p.Row, b.letters[k], RowGone)
+			s.deadLetters.finish(p.Row, b.deadLetters[k], RowGone)
 			s.deadLetters.stale.Store(true)
 		case b.unstored[k]:
-			s.deadLetters.finish(p.Row, b.letters[k], Marked)
+			s.deadLetters.finish(p.Row, b.deadLetters[k], Marked)
 		case k < b.written || b.outcomes[k] == Marked:
-			s.deadLetters.finish(p.Row, b.letters[k], Touched)
+			s.deadLetters.finish(p.Row, b.deadLetters[k], Touched)
 		}
 	}
 }
@@ -222,8 +222,8 @@ func (s *Settler) updateBuffer(b *letterBatch) {
 // their dead letters, which an earlier process may have written. A deleted row without a dead
 // letter becomes RowGone. Any other such row without an open dead letter must not block its key, so
 // findExisting requests a reload of the blocked keys.
-func (s *Settler) findExisting(ctx context.Context, b *letterBatch) error {
-	existing, err := s.lookUpLetters(ctx, b)
+func (s *Settler) findExisting(ctx context.Context, b *deadLetterBatch) error {
+	existing, err := s.lookUpDeadLetters(ctx, b)
 	if err != nil {
 		return fmt.Errorf("look up dead letters: %w", err)
 	}
@@ -251,18 +251,18 @@ func (s *Settler) findExisting(ctx context.Context, b *letterBatch) error {
 }
 
 // wasSettled reports whether a row was marked or deleted before the statement.
-func (b *letterBatch) wasSettled(k int) bool {
+func (b *deadLetterBatch) wasSettled(k int) bool {
 	return b.outcomes[k] == Marked || b.outcomes[k] == Removed
 }
 
-// storedLetter is a result of writesql.Builder.Lookup.
-type storedLetter struct {
+// storedDeadLetter is a result of writesql.Builder.Lookup.
+type storedDeadLetter struct {
 	open        bool
 	replaceable *string
 }
 
-// lookUpLetters returns the dead letters of the rows that were settled before the statement.
-func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[checkpoint.Row]storedLetter, error) {
+// lookUpDeadLetters returns the dead letters of the rows that were settled before the statement.
+func (s *Settler) lookUpDeadLetters(ctx context.Context, b *deadLetterBatch) (map[checkpoint.Row]storedDeadLetter, error) {
 	var settled []checkpoint.Pending
 	for k, p := range b.rows {
 		if b.wasSettled(k) {
@@ -279,8 +279,8 @@ func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[checkp
 		return nil, err
 	}
 
-	all := make(map[checkpoint.Row]storedLetter)
-	var found storedLetter
+	all := make(map[checkpoint.Row]storedDeadLetter)
+	var found storedDeadLetter
 	add := func(row checkpoint.Row) error {
 		all[row] = found
 		return nil
@@ -290,8 +290,8 @@ func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[checkp
 }
 
 // replaces reports whether the stored dead letter of a deleted row is that of an earlier version of its event.
-func (s *Settler) replaces(row checkpoint.Row, stored storedLetter) bool {
-	letter := s.deadLetters.Get(row)
-	hasUnusedCopy := letter.record != nil && !letter.usesRecord()
-	return hasUnusedCopy && !s.deadLetters.columns.Displace && writesql.Replaces(letter.Position.String(), stored.replaceable)
+func (s *Settler) replaces(row checkpoint.Row, stored storedDeadLetter) bool {
+	deadLetter := s.deadLetters.Get(row)
+	hasUnusedCopy := deadLetter.record != nil && !deadLetter.usesRecord()
+	return hasUnusedCopy && !s.deadLetters.columns.Displace && writesql.Replaces(deadLetter.Position.String(), stored.replaceable)
 }

@@ -14,12 +14,12 @@ import (
 
 // Assignments to an existing dead letter.
 const (
-	letterDone      = "letter_done_at = now()"
-	letterBehind    = "letter_reason = 'behind'"
-	letterDiscarded = "letter_request = 'discard'"
-	letterPolled    = "letter_position = null"
-	otherEvent      = "uid = gen_random_uuid()"
-	otherRow        = "seq = 0"
+	deadLetterDone      = "letter_done_at = now()"
+	deadLetterBehind    = "letter_reason = 'behind'"
+	deadLetterDiscarded = "letter_request = 'discard'"
+	deadLetterPolled    = "letter_position = null"
+	otherEvent          = "uid = gen_random_uuid()"
+	otherRow            = "seq = 0"
 )
 
 // encounter is a row that needs a dead letter, although the table already has one.
@@ -30,7 +30,7 @@ type encounter struct {
 	want     string        // the dead letters afterwards
 }
 
-func letterColumns() DeadLetterColumns {
+func deadLetterColumns() DeadLetterColumns {
 	return DeadLetterColumns{ID: "seq", EventID: "uid", Unique: "seq, uid", Names: []string{"seq", "uid", "aggregate_id", "payload"},
 		Values: []string{"(w.o).seq", "(w.o).uid", "(w.o).aggregate_id", "(w.o).payload"}, Key: "w.key", Open: `(w.o)."sent at" is null`}
 }
@@ -79,53 +79,53 @@ func TestExistingDeadLetters(t *testing.T) {
 	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable+", add letter_rest json", checkpoint.Mark)
 	mark := x.settler.Target
 	keep := TimestampTarget(testTable, testColumns, checkpoint.Keep)
-	letter := func(assignments ...string) []string { return assignments }
+	deadLetter := func(assignments ...string) []string { return assignments }
 
 	for _, target := range []Target{mark, keep} {
-		x.expectEncounters(target, letterColumns(), []encounter{
+		x.expectEncounters(target, deadLetterColumns(), []encounter{
 			{lsn: 30, want: "new"}, // the application has sent a corrected event
 			{lsn: 20, want: "old"},
 			{want: "old"},
-			{existing: letter(letterBehind), lsn: 30, want: "old"},
-			{existing: letter(letterBehind, letterDone), lsn: 30, want: "new"},
-			{existing: letter(letterPolled), lsn: 30, want: "old"},
-			{existing: letter(letterPolled, letterDiscarded), lsn: 30, want: "old"},
-			{existing: letter(letterPolled, letterDiscarded, letterDone), lsn: 30, want: "new"},
-			{existing: letter(letterDone, otherEvent), want: "old new"},
-			{existing: letter(letterDone, otherRow), want: "old new"},
+			{existing: deadLetter(deadLetterBehind), lsn: 30, want: "old"},
+			{existing: deadLetter(deadLetterBehind, deadLetterDone), lsn: 30, want: "new"},
+			{existing: deadLetter(deadLetterPolled), lsn: 30, want: "old"},
+			{existing: deadLetter(deadLetterPolled, deadLetterDiscarded), lsn: 30, want: "old"},
+			{existing: deadLetter(deadLetterPolled, deadLetterDiscarded, deadLetterDone), lsn: 30, want: "new"},
+			{existing: deadLetter(deadLetterDone, otherEvent), want: "old new"},
+			{existing: deadLetter(deadLetterDone, otherRow), want: "old new"},
 		})
 	}
 
-	x.expectEncounters(mark, letterColumns(), []encounter{
-		{existing: letter(letterDone), want: "reopened"},
-		{existing: letter(letterDone), lsn: 20, want: "new"},
-		{existing: letter(letterDone), row: `commit; update "Outbox events" set "sent at" = null`, want: "new"},
-		{existing: letter(otherRow), row: `update "Outbox events" set "sent at" = now()`, want: "old"},
+	x.expectEncounters(mark, deadLetterColumns(), []encounter{
+		{existing: deadLetter(deadLetterDone), want: "reopened"},
+		{existing: deadLetter(deadLetterDone), lsn: 20, want: "new"},
+		{existing: deadLetter(deadLetterDone), row: `commit; update "Outbox events" set "sent at" = null`, want: "new"},
+		{existing: deadLetter(otherRow), row: `update "Outbox events" set "sent at" = now()`, want: "old"},
 	})
-	x.expectEncounters(keep, letterColumns(), []encounter{
-		{existing: letter(letterDone), lsn: 20, want: "old"},
-		{existing: letter(letterDone, letterPolled), lsn: 30, want: "old"},
+	x.expectEncounters(keep, deadLetterColumns(), []encounter{
+		{existing: deadLetter(deadLetterDone), lsn: 20, want: "old"},
+		{existing: deadLetter(deadLetterDone, deadLetterPolled), lsn: 30, want: "old"},
 	})
 
 	// Without an event id, the table is unique on the row id.
 	x.exec(x.app, `delete from "Outbox events_dead_letter"; alter table "Outbox events_dead_letter" add unique (seq)`)
-	reused := letterColumns()
+	reused := deadLetterColumns()
 	reused.Unique = "seq"
 	x.expectEncounters(keep, reused, []encounter{
-		{existing: letter(otherEvent, letterDone), lsn: 20, want: "new"},
-		{existing: letter(otherEvent), lsn: 20, want: "old"},
+		{existing: deadLetter(otherEvent, deadLetterDone), lsn: 20, want: "new"},
+		{existing: deadLetter(otherEvent), lsn: 20, want: "old"},
 	})
 
 	reused.Displace = true
 	x.expectEncounters(mark, reused, []encounter{
-		{existing: letter(otherEvent), want: "displaced new"},
-		{existing: letter(otherEvent, otherRow), want: "old new"},
+		{existing: deadLetter(otherEvent), want: "displaced new"},
+		{existing: deadLetter(otherEvent, otherRow), want: "old new"},
 		{want: "old"},
 	})
 
 	guarded := mark
 	guarded.Guard = failingGuard
-	x.prepareEncounter(guarded, reused, encounter{existing: letter(otherEvent)})
+	x.prepareEncounter(guarded, reused, encounter{existing: deadLetter(otherEvent)})
 	x.expectError("renumber dead letters", "a")
 
 	reused.EventID = "seq"
@@ -134,9 +134,9 @@ func TestExistingDeadLetters(t *testing.T) {
 		{lsn: 30, want: "displaced new"},
 		{lsn: 20, want: "old"},
 		{want: "old"},
-		{existing: letter(letterDone), want: "displaced new"},
-		{existing: letter("payload = '1'"), want: "displaced new"},
-		{existing: letter(letterDone), row: `delete from "Outbox events"`, want: "old"},
+		{existing: deadLetter(deadLetterDone), want: "displaced new"},
+		{existing: deadLetter("payload = '1'"), want: "displaced new"},
+		{existing: deadLetter(deadLetterDone), row: `delete from "Outbox events"`, want: "old"},
 	})
 }
 
@@ -151,20 +151,20 @@ func TestDeadLettersOfSettledRows(t *testing.T) {
 		outcome  Outcome
 		reload   bool
 	}{
-		{letterBehind, Marked, false},
-		{letterDone, Marked, true},
+		{deadLetterBehind, Marked, false},
+		{deadLetterDone, Marked, true},
 		{"letter_error = 'this event has replaced an unpublishable one with the same id'", Marked, true},
 		{otherEvent, RowGone, false},
 		{otherRow, RowGone, false},
 	} {
-		x.prepareEncounter(mark, letterColumns(), encounter{existing: []string{c.existing}, lsn: 20, row: deleted})
+		x.prepareEncounter(mark, deadLetterColumns(), encounter{existing: []string{c.existing}, lsn: 20, row: deleted})
 		if got := x.settle("a"); got[0] != c.outcome || x.deadLetters.stale.Load() != c.reload {
 			t.Errorf("%+v: the row is %v, and a reload is due: %t", c, got[0], x.deadLetters.stale.Load())
 		}
 	}
 
 	// The WAL record of a deleted row need not look pending, because it can predate the columns of that condition.
-	x.prepareEncounter(mark, letterColumns(), encounter{existing: []string{otherRow}, lsn: 20})
+	x.prepareEncounter(mark, deadLetterColumns(), encounter{existing: []string{otherRow}, lsn: 20})
 	x.insert(x.app, "b")
 	record := x.db.Text(t, `select to_jsonb(o) || '{"sent at": "2001-01-01"}' from "Outbox events" o where aggregate_id = 'b'`)
 	x.deadLetters.SetRowEncoder(func() []byte { return []byte(record) })
@@ -176,15 +176,15 @@ func TestDeadLettersOfSettledRows(t *testing.T) {
 
 	// With keep too, a row that is missing delays the later dead letters.
 	keep := TimestampTarget(testTable, testColumns, checkpoint.Keep)
-	x.prepareEncounter(keep, letterColumns(), encounter{existing: []string{otherRow}, lsn: 20, row: deleted})
+	x.prepareEncounter(keep, deadLetterColumns(), encounter{existing: []string{otherRow}, lsn: 20, row: deleted})
 	x.insert(x.app, "b")
 	x.deadLetters.Add(x.rows["b"].Row, []byte("b"), positionAt(30), DeadLetter{Reason: Poison})
 	x.expect([]string{"a", "b"}, RowGone, Locked)
 
 	keep.Guard = failingGuard
-	x.prepareEncounter(keep, letterColumns(), encounter{})
+	x.prepareEncounter(keep, deadLetterColumns(), encounter{})
 	x.expectError("write 1 dead letters", "a")
-	_, err := x.settler.lookUpLetters(t.Context(), &letterBatch{rows: x.pending("a"), outcomes: []Outcome{Marked}})
+	_, err := x.settler.lookUpDeadLetters(t.Context(), &deadLetterBatch{rows: x.pending("a"), outcomes: []Outcome{Marked}})
 	if err == nil || !strings.Contains(err.Error(), "table was renamed") {
 		t.Errorf("the lookup in another table gives the error %v", err)
 	}

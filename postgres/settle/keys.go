@@ -13,10 +13,10 @@ import (
 	"walrelay/postgres/searchpath"
 )
 
-// Keys names the columns that identify a row. Witness is the secondary key, which distinguishes
+// Keys names the columns that identify a row. The secondary key distinguishes
 // rows that had the same id at different times. It equals ID if the table has no such column. The
 // zero value stands for a bigint and a uuid.
-type Keys struct{ ID, Witness Key }
+type Keys struct{ ID, SecondaryKey Key }
 
 // Key is a column name and its SQL type.
 type Key struct {
@@ -29,7 +29,7 @@ func (i Keys) types() (id, secondary string) {
 	if i.ID.Type == "" {
 		return "bigint", "uuid"
 	}
-	return i.ID.Type, i.Witness.Type
+	return i.ID.Type, i.SecondaryKey.Type
 }
 
 // IsCompact reports whether the keys are an integer and a uuid, which Row stores without Text.
@@ -50,18 +50,18 @@ func (i Keys) Unnest(id, secondary string) string {
 func (i Keys) MatchSQL(id, secondary string) string {
 	a, b := i.types()
 	return i.ID.Operators.Equal(pgx.Identifier{i.ID.Name}.Sanitize(), id+"::text::"+a) + " AND " +
-		i.Witness.Operators.Equal(pgx.Identifier{i.Witness.Name}.Sanitize(), secondary+"::text::"+b)
+		i.SecondaryKey.Operators.Equal(pgx.Identifier{i.SecondaryKey.Name}.Sanitize(), secondary+"::text::"+b)
 }
 
 // JoinSQL returns the condition that the row with the given alias has the keys w.id and w.event_id.
 func (i Keys) JoinSQL(alias string) string {
 	return i.ID.Operators.Equal(alias+"."+pgx.Identifier{i.ID.Name}.Sanitize(), "w.id") + " AND " +
-		i.Witness.Operators.Equal(alias+"."+pgx.Identifier{i.Witness.Name}.Sanitize(), "w.event_id")
+		i.SecondaryKey.Operators.Equal(alias+"."+pgx.Identifier{i.SecondaryKey.Name}.Sanitize(), "w.event_id")
 }
 
 // ComparableSQL returns two expressions for the keys as a list, for both sides of a row-wise IN.
 func (i Keys) ComparableSQL(id, secondary string) string {
-	return i.ID.Operators.Comparable(id) + ", " + i.Witness.Operators.Comparable(secondary)
+	return i.ID.Operators.Comparable(id) + ", " + i.SecondaryKey.Operators.Comparable(secondary)
 }
 
 // KeyStrings returns the keys of the rows as arguments for Identity.Unnest.

@@ -132,9 +132,9 @@ func (s Target) inputSQL() string {
 // wanted is the query for the input rows, ready names the subset that may be changed, and letters
 // holds the CTEs that write their dead letters, if any. If the boolean SQL parameter allOrNone is true, no
 // row is changed unless all can be. The last result column shows which rows could have been.
-func (s Target) settleSQL(wanted, ready, letters, allOrNone string) string {
+func (s Target) settleSQL(wanted, ready, deadLetters, allOrNone string) string {
 	marked := "false"
-	if s.skipsMarked(letters) {
+	if s.skipsMarked(deadLetters) {
 		marked = "(" + s.Open("o") + ") is not true"
 	}
 
@@ -144,7 +144,7 @@ func (s Target) settleSQL(wanted, ready, letters, allOrNone string) string {
 	}
 
 	allowed := "(not " + allOrNone + "::boolean or (select count(distinct n) from available) = cardinality($1))"
-	statement := `/* walrelay:settle */` + s.changeSQL(wanted, ready, letters, allowed) + `
+	statement := `/* walrelay:settle */` + s.changeSQL(wanted, ready, deadLetters, allowed) + `
 		select w.n, present.marked, case when present.marked is null then pg_current_snapshot()::text end,
 			w.n in (select n from available)
 		from wanted w left join lateral (
@@ -161,7 +161,7 @@ func (s Target) settleSQL(wanted, ready, letters, allOrNone string) string {
 // sameRowSQL returns the condition that table row o is input row w. If the id is indexed, IS TRUE
 // keeps the planner off the event id's index, whose random values have poor locality.
 func (s Target) sameRowSQL() string {
-	secondary := s.Keys.Witness.Operators.Equal("o."+pgx.Identifier{s.Keys.Witness.Name}.Sanitize(), "w.event_id")
+	secondary := s.Keys.SecondaryKey.Operators.Equal("o."+pgx.Identifier{s.Keys.SecondaryKey.Name}.Sanitize(), "w.event_id")
 	if s.ByID {
 		secondary = "(" + secondary + ") is true"
 	}

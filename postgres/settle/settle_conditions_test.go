@@ -12,7 +12,7 @@ import (
 const failingGuard = ` AND (SELECT CASE to_regclass('other')::oid WHEN 1::oid THEN 'true' ELSE 'table was renamed' END::boolean)`
 
 // onlyID identifies rows by their id alone.
-var onlyID = Keys{ID: Key{Name: "seq", Type: "bigint"}, Witness: Key{Name: "seq", Type: "bigint"}}
+var onlyID = Keys{ID: Key{Name: "seq", Type: "bigint"}, SecondaryKey: Key{Name: "seq", Type: "bigint"}}
 
 // restart empties the outbox, and replaces the settler on its connection.
 func (x *table) restart(target Target) {

@@ -14,33 +14,33 @@ import (
 	"walrelay/postgres/table"
 )
 
-// HeldRows is the set of outbox rows whose inserts a slot holds. It takes 8 bytes per row.
-type HeldRows struct {
+// SlotRows is the set of outbox rows whose inserts a slot holds. It takes 8 bytes per row.
+type SlotRows struct {
 	seed   maphash.Seed
 	hashes []uint64 // sorted
 }
 
 // Contains reports whether the set has the row with this id.
-func (h HeldRows) Contains(id string) bool {
+func (h SlotRows) Contains(id string) bool {
 	_, found := slices.BinarySearch(h.hashes, h.hash(id))
 	return found
 }
 
 // hash ignores the padding of char(n), which the WAL has and a cast to text removes.
-func (h HeldRows) hash(id string) uint64 { return maphash.String(h.seed, strings.TrimRight(id, " ")) }
+func (h SlotRows) hash(id string) uint64 { return maphash.String(h.seed, strings.TrimRight(id, " ")) }
 
-// HeldRows returns the rows that the inactive slot would deliver before an LSN. It decodes all that WAL, so it has no timeout.
-func (m *Manager) HeldRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN) (HeldRows, error) {
-	r := heldRowsReader{outbox: m.Outbox, rows: HeldRows{seed: maphash.MakeSeed()}, idAt: map[uint32]int{}}
+// SlotRows returns the rows that the inactive slot would deliver before an LSN. It decodes all that WAL, so it has no timeout.
+func (m *Manager) SlotRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN) (SlotRows, error) {
+	r := slotRowsReader{outbox: m.Outbox, rows: SlotRows{seed: maphash.MakeSeed()}, idAt: map[uint32]int{}}
 	if err := m.peekRows(ctx, conn, info, until, &r); err != nil {
-		return HeldRows{}, fmt.Errorf("decode the WAL of slot %q: %w", m.Names.Slot(), err)
+		return SlotRows{}, fmt.Errorf("decode the WAL of slot %q: %w", m.Names.Slot(), err)
 	}
 	slices.Sort(r.rows.hashes)
 	return r.rows, nil
 }
 
 // peekRows passes the slot's relations and inserts to r, without advancing the slot.
-func (m *Manager) peekRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN, r *heldRowsReader) error {
+func (m *Manager) peekRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN, r *slotRowsReader) error {
 	err := conn.QueryRow(ctx, `
 WITH RECURSIVE tree (oid) AS (SELECT $1::oid UNION ALL SELECT i.inhrelid FROM pg_inherits i JOIN tree ON i.inhparent = tree.oid)
 SELECT array(SELECT oid FROM tree), set_config('statement_timeout', '0', false)`, info.TableOID).Scan(&r.relations, nil)
@@ -64,15 +64,15 @@ WHERE get_byte(data, 0) IN (ascii('R'), ascii('I'))`, m.Names.Slot(), m.Names.Pu
 	return err
 }
 
-type heldRowsReader struct {
+type slotRowsReader struct {
 	outbox    *table.Outbox
 	relations []uint32       // the outbox and its partitions
 	idAt      map[uint32]int // the position of the row id in each of them, or -1
-	rows      HeldRows
+	rows      SlotRows
 }
 
 // add takes a pgoutput message. The publication can include other tables.
-func (r *heldRowsReader) add(data []byte) error {
+func (r *slotRowsReader) add(data []byte) error {
 	message, err := pglogrepl.Parse(data)
 	if err != nil {
 		return err

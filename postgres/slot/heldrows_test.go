@@ -32,7 +32,7 @@ func insertMessage(oid uint32, values ...string) []byte {
 func TestHeldRowsAreThoseOfTheOutbox(t *testing.T) {
 	o := &table.Outbox{Table: outbox.Table{Schema: "public", Name: "outbox"}}
 	o.Columns.ID = "id"
-	r := heldRowsReader{outbox: o, relations: []uint32{1, 2}, idAt: map[uint32]int{}, rows: HeldRows{seed: maphash.MakeSeed()}}
+	r := slotRowsReader{outbox: o, relations: []uint32{1, 2}, idAt: map[uint32]int{}, rows: SlotRows{seed: maphash.MakeSeed()}}
 	for _, message := range [][]byte{
 		relationMessage(1, "former_name", "id", "payload"), insertMessage(1, "renamed", "payload"),
 		relationMessage(2, "outbox_1", "payload", "id"), insertMessage(2, "payload", "padded  "),

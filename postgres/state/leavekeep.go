@@ -17,8 +17,8 @@ import (
 // Rows that RELAY_AFTER_PUBLISH=keep has published look pending. A poll or the reconciliation scan would publish
 // them again, so a relay with another setting must mark them before it relies on the table.
 
-// keepFacts describe a table whose last leader ran with keep, for a relay that does not.
-type keepFacts struct {
+// keepInputs describe a table whose last leader ran with keep, for a relay that does not.
+type keepInputs struct {
 	phase       Phase
 	unrecovered bool // a gap has missed events
 	snapshot    bool // listed rows have yet to be published
@@ -37,7 +37,7 @@ const (
 	needsMark
 )
 
-func decideKeepExit(f keepFacts) keepExit {
+func decideKeepExit(f keepInputs) keepExit {
 	switch {
 	case f.phase == Unknown: // that relay has published nothing
 		return leaveAtOnce
@@ -99,7 +99,7 @@ func (t Table) checkSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 		return last, false, nil
 	}
 
-	f, err := t.readKeepFacts(ctx, conn, info)
+	f, err := t.readKeepInputs(ctx, conn, info)
 	if err != nil {
 		return last, false, err
 	}
@@ -121,7 +121,7 @@ func (t Table) checkSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 	return last, false, err
 }
 
-func (t Table) readKeepFacts(ctx context.Context, conn *pgx.Conn, info table.Info) (f keepFacts, err error) {
+func (t Table) readKeepInputs(ctx context.Context, conn *pgx.Conn, info table.Info) (f keepInputs, err error) {
 	s, _, err := t.ReadState(ctx, conn, info)
 	if err != nil {
 		return f, err
@@ -133,7 +133,7 @@ func (t Table) readKeepFacts(ctx context.Context, conn *pgx.Conn, info table.Inf
 	}
 
 	pending, err := t.outbox.HasPending(ctx, conn, info)
-	return keepFacts{phase: s.Phase, unrecovered: gap.Unrecovered(), snapshot: record.UnfinishedSnapshot, pending: pending}, err
+	return keepInputs{phase: s.Phase, unrecovered: gap.Unrecovered(), snapshot: record.UnfinishedSnapshot, pending: pending}, err
 }
 
 // LeaveKeep stores mark as the setting, with the time. It requires that the backend with this PID still holds an advisory

@@ -24,7 +24,7 @@ type Attribute struct {
 }
 
 // ReadAttributes returns the columns of both tables in attnum order.
-func (o *Outbox) ReadAttributes(ctx context.Context, conn *pgx.Conn) (table, letters []Attribute, err error) {
+func (o *Outbox) ReadAttributes(ctx context.Context, conn *pgx.Conn) (table, deadLetters []Attribute, err error) {
 	return o.QueueAttributes(ctx, postgres.NewBatch(conn))()
 }
 
@@ -39,26 +39,26 @@ SELECT (a.attrelid = to_regclass($1)) IS TRUE, a.attnum::int, a.attname::text,
 FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid IN (to_regclass($1), to_regclass($2)) AND a.attnum > 0 ORDER BY a.attnum`,
 		o.Table.SQL(), o.Table.DeadLetters().SQL())
 
-	return func() (table, letters []Attribute, err error) {
+	return func() (table, deadLetters []Attribute, err error) {
 		var a Attribute
 		err = rows.ForEach([]any{&a.Outbox, &a.Number, &a.Name, &a.OID, &a.Type, &a.Dropped}, func() error {
 			if a.Outbox {
 				table = append(table, a)
 			} else {
-				letters = append(letters, a)
+				deadLetters = append(deadLetters, a)
 			}
 			return nil
 		})
 		if err != nil {
 			err = fmt.Errorf("read the columns of %s: %w", o.Table.DeadLetters(), err)
 		}
-		return table, letters, err
+		return table, deadLetters, err
 	}
 }
 
 // DeadLetterNameTaken reports whether the columns that were read for the dead-letter table are those of another table.
-func DeadLetterNameTaken(letters []Attribute) bool {
-	return len(letters) > 0 && !slices.ContainsFunc(letters, func(l Attribute) bool { return l.Name == writesql.ReasonColumn })
+func DeadLetterNameTaken(deadLetters []Attribute) bool {
+	return len(deadLetters) > 0 && !slices.ContainsFunc(deadLetters, func(l Attribute) bool { return l.Name == writesql.ReasonColumn })
 }
 
 // NameTakenError reports that the service has a table with the name of the dead-letter table.
@@ -77,10 +77,10 @@ func (o *Outbox) NameTakenError() error {
 // contradicts that. Positions are tried with and without dropped columns, because the drop may have
 // preceded the creation. If neither fits, for example in a recreated outbox, only names are
 // matched.
-func MatchColumns(table, letters []Attribute) map[string]Attribute {
+func MatchColumns(table, deadLetters []Attribute) map[string]Attribute {
 	named := map[string]Attribute{}
-	copied := len(letters)
-	for i, l := range letters {
+	copied := len(deadLetters)
+	for i, l := range deadLetters {
 		if l.Name == "letter" {
 			copied = i
 		}
@@ -104,7 +104,7 @@ positions:
 		}
 
 		renamed := map[string]Attribute{}
-		for i, l := range letters[:copied] {
+		for i, l := range deadLetters[:copied] {
 			a := order[i]
 			if _, same := pairs[l.Name]; same && !l.Dropped && (a.Dropped || a.Name != l.Name) {
 				continue positions
@@ -122,12 +122,12 @@ positions:
 }
 
 // addedColumns returns the columns that the outbox has gained since its dead-letter table was created.
-func addedColumns(all, letters []Attribute) (added []string) {
-	if !slices.ContainsFunc(letters, func(l Attribute) bool { return l.Name == "letter" }) {
+func addedColumns(all, deadLetters []Attribute) (added []string) {
+	if !slices.ContainsFunc(deadLetters, func(l Attribute) bool { return l.Name == "letter" }) {
 		return nil
 	}
 
-	pairs := MatchColumns(all, letters)
+	pairs := MatchColumns(all, deadLetters)
 	for _, a := range all {
 		if _, paired := pairs[a.Name]; !paired && !a.Dropped {
 			added = append(added, a.Name)

@@ -16,21 +16,21 @@ func columns(text string) (all []Attribute) {
 
 // A renamed column is matched by position, unless a matching name contradicts that.
 func TestMatchColumns(t *testing.T) {
-	const letters = "id payload headers letter letter_key"
-	for _, c := range []struct{ name, table, letters, want string }{
-		{"unchanged", "id payload headers", letters, "id=id payload=payload headers=headers"},
-		{"renamed", "id body headers", letters, "id=id body=payload headers=headers"},
-		{"all renamed", "seq body meta", letters, "seq=id body=payload meta=headers"},
-		{"renamed and added", "id body headers tenant", letters, "id=id body=payload headers=headers tenant="},
-		{"dropped and added again", "id (payload) headers payload", letters, "id=id headers=headers payload=payload"},
-		{"dropped, another added", "id payload (headers) tenant", letters, "id=id payload=payload tenant="},
-		{"dropped before the copy, renamed after", "id (old) body headers", letters, "id=id body=payload headers=headers"},
-		{"recreated in another order", "headers id body", letters, "headers=headers id=id body="},
-		{"added to both", "id payload headers note", letters + " note", "id=id payload=payload headers=headers note=note"},
-		{"reserved name", "id payload headers letter", letters, "id=id payload=payload headers=headers letter="},
+	const deadLetters = "id payload headers letter letter_key"
+	for _, c := range []struct{ name, table, deadLetters, want string }{
+		{"unchanged", "id payload headers", deadLetters, "id=id payload=payload headers=headers"},
+		{"renamed", "id body headers", deadLetters, "id=id body=payload headers=headers"},
+		{"all renamed", "seq body meta", deadLetters, "seq=id body=payload meta=headers"},
+		{"renamed and added", "id body headers tenant", deadLetters, "id=id body=payload headers=headers tenant="},
+		{"dropped and added again", "id (payload) headers payload", deadLetters, "id=id headers=headers payload=payload"},
+		{"dropped, another added", "id payload (headers) tenant", deadLetters, "id=id payload=payload tenant="},
+		{"dropped before the copy, renamed after", "id (old) body headers", deadLetters, "id=id body=payload headers=headers"},
+		{"recreated in another order", "headers id body", deadLetters, "headers=headers id=id body="},
+		{"added to both", "id payload headers note", deadLetters + " note", "id=id payload=payload headers=headers note=note"},
+		{"reserved name", "id payload headers letter", deadLetters, "id=id payload=payload headers=headers letter="},
 	} {
 		table := columns(c.table)
-		pairs := MatchColumns(table, columns(c.letters))
+		pairs := MatchColumns(table, columns(c.deadLetters))
 		got := []string{}
 		for _, a := range table {
 			if !a.Dropped {

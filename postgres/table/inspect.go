@@ -129,7 +129,7 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 func (o *Outbox) readStructure(ctx context.Context, conn *pgx.Conn, info *Info) (err error) {
 	b := postgres.NewBatch(conn)
 	definition := func() (Definition, error) { return Definition{}, nil }
-	attributes := func() (all, letters []Attribute, err error) { return nil, nil, nil }
+	attributes := func() (all, deadLetters []Attribute, err error) { return nil, nil, nil }
 
 	if info.can.use {
 		definition = o.queueDefinition(ctx, b)
@@ -151,16 +151,16 @@ func (o *Outbox) readStructure(ctx context.Context, conn *pgx.Conn, info *Info) 
 		return err
 	}
 
-	all, letters, err := attributes()
+	all, deadLetters, err := attributes()
 	if err != nil {
 		return err
 	}
 
-	info.DeadLetterNameTaken = DeadLetterNameTaken(letters)
+	info.DeadLetterNameTaken = DeadLetterNameTaken(deadLetters)
 	if info.DeadLetterNameTaken {
 		info.hidden = slices.DeleteFunc(info.hidden, func(name string) bool { return name == o.Table.DeadLetters().Name })
 	} else {
-		info.added = addedColumns(all, letters)
+		info.added = addedColumns(all, deadLetters)
 	}
 
 	info.Layout, err = layout()

@@ -73,7 +73,7 @@ func (o *Outbox) CheckMessages(ctx context.Context, conn *pgx.Conn, info Info) e
 	if slices.Contains(info.added, o.Columns.EventID) && info.Model.HasIntegerID() {
 		return refuse(fmt.Sprintf("table %s has no event id column", o.Table.DeadLetters()), o.recreateDeadLettersRemedy(o.Columns.EventID))
 	}
-	if o.Columns.EventID == decoder.None && info.Model.HasIntegerID() || MessageIDLimit(keys.Witness) < uuidLength {
+	if o.Columns.EventID == decoder.None && info.Model.HasIntegerID() || MessageIDLimit(keys.SecondaryKey) < uuidLength {
 		return refuse(fmt.Sprintf("table %s has no event id column that can hold a UUID", o.Table), "map a uuid or text column with OUTBOX_COLUMN_EVENT_ID")
 	}
 	if !info.Model.HasIntegerID() && MessageIDLimit(keys.ID) < uuidLength {

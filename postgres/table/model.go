@@ -195,7 +195,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 	m.Order = m.orderBy("l." + postgres.Ident(o.Columns.ID))
 
 	if compact && len(m.pending)+len(published) == 0 {
-		m.Keys = settle.Keys{ID: settle.Key{Name: o.Columns.ID, Type: "bigint"}, Witness: settle.Key{Name: o.Columns.EventID, Type: "uuid"}}
+		m.Keys = settle.Keys{ID: settle.Key{Name: o.Columns.ID, Type: "bigint"}, SecondaryKey: settle.Key{Name: o.Columns.EventID, Type: "uuid"}}
 		return nil, nil
 	}
 
@@ -215,17 +215,17 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 
 	switch {
 	case event.Name != "" && event.Name != id.Name:
-		m.Keys.Witness = m.key(event.Name)
+		m.Keys.SecondaryKey = m.key(event.Name)
 	case integerID && created.Name != "" && types[created.Name].notNull && !slices.Contains(info.added, created.Name):
 		// distinguishes ids after a sequence restart
-		m.Keys.Witness = m.key(created.Name)
+		m.Keys.SecondaryKey = m.key(created.Name)
 	default:
-		m.Keys.Witness = m.Keys.ID
+		m.Keys.SecondaryKey = m.Keys.ID
 	}
 
 	if !compact {
 		m.DecoderOptions.ID = m.Keys.ID.Name
-		m.DecoderOptions.Witness = m.Keys.Witness.Name
+		m.DecoderOptions.SecondaryKey = m.Keys.SecondaryKey.Name
 	}
 	if !integerID { // neither a uuid nor now() orders the rows within a transaction
 		m.Order = m.orderBy(insertionOrder(created.Name, types[created.Name])...)
@@ -355,8 +355,8 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, pub
 
 // EventKey returns the type and the operators of the event id column.
 func (m Model) EventKey(column string) settle.Key {
-	if column == m.Keys.Witness.Name {
-		return m.Keys.Witness
+	if column == m.Keys.SecondaryKey.Name {
+		return m.Keys.SecondaryKey
 	}
 	return m.key(column)
 }

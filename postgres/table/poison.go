@@ -78,8 +78,8 @@ func (o *Outbox) CheckDiscardedOn(ctx context.Context, conn *pgx.Conn, row check
 		}
 
 		where := postgres.Ident(o.Columns.ID) + " = " + literalID(id)
-		if keys := info.Model.Keys; !info.hasUniqueID() && keys.Witness != keys.ID { // the id alone could also select an unpublished event
-			where += " AND " + postgres.Ident(keys.Witness.Name) + " = " + postgres.ShowLiteral(secondary)
+		if keys := info.Model.Keys; !info.hasUniqueID() && keys.SecondaryKey != keys.ID { // the id alone could also select an unpublished event
+			where += " AND " + postgres.Ident(keys.SecondaryKey.Name) + " = " + postgres.ShowLiteral(secondary)
 		}
 
 		if info.MarkSQL() == "" && o.AfterPublish == checkpoint.Delete {

@@ -32,7 +32,7 @@ func (o *Outbox) Reidentify(ctx context.Context, conn *pgx.Conn, info Info, rows
 	}
 
 	former := info
-	former.Model.Keys.Witness = info.Model.Keys.ID
+	former.Model.Keys.SecondaryKey = info.Model.Keys.ID
 
 	generation, err := o.ReadIDGeneration(ctx, conn, former, "")
 	if err != nil {
@@ -46,7 +46,7 @@ func (o *Outbox) Reidentify(ctx context.Context, conn *pgx.Conn, info Info, rows
 		case !o.hasFormerKey(info, p.Row):
 		case slices.Contains(keys, secondary) && (secondary != id || p.Row.Generation() == generation.Value):
 			p.Row = info.Model.Keys.Row(id, keys[0]).WithOrigin(info.IDGeneration.Value, 0)
-		case p.Row.Text == "" || !o.hasTextEventID(info) || secondary != id && MessageIDLimit(info.Model.Keys.Witness) == 0:
+		case p.Row.Text == "" || !o.hasTextEventID(info) || secondary != id && MessageIDLimit(info.Model.Keys.SecondaryKey) == 0:
 			continue // otherwise it may be an event id that only looks like a former key
 		}
 
@@ -59,7 +59,7 @@ func (o *Outbox) Reidentify(ctx context.Context, conn *pgx.Conn, info Info, rows
 // hasTextEventID reports whether the secondary key is an event id that checkpoint.Row stores as text.
 func (o *Outbox) hasTextEventID(info Info) bool {
 	keys := info.Model.Keys
-	return keys.Witness != keys.ID && keys.Witness.Name == o.Columns.EventID && !keys.IsCompact()
+	return keys.SecondaryKey != keys.ID && keys.SecondaryKey.Name == o.Columns.EventID && !keys.IsCompact()
 }
 
 // hasFormerKey reports whether the secondary key of a row looks like a value of another column.
@@ -71,7 +71,7 @@ func (o *Outbox) hasFormerKey(info Info, row checkpoint.Row) bool {
 
 	id, secondary := row.Keys()
 	switch {
-	case keys.Witness == keys.ID:
+	case keys.SecondaryKey == keys.ID:
 		return secondary != id
 	case o.hasTextEventID(info):
 		return row.Event() == id
@@ -84,7 +84,7 @@ func (o *Outbox) hasFormerKey(info Info, row checkpoint.Row) bool {
 func (o *Outbox) readKeys(ctx context.Context, conn *pgx.Conn, info Info, ids []string) (map[string][]string, error) {
 	keys := info.Model.Keys
 	var values []string
-	for _, name := range []string{keys.Witness.Name, keys.ID.Name, o.Columns.CreatedAt, o.Columns.EventID} {
+	for _, name := range []string{keys.SecondaryKey.Name, keys.ID.Name, o.Columns.CreatedAt, o.Columns.EventID} {
 		if info.HasColumn(name) {
 			values = append(values, "format('%s', "+postgres.Ident(name)+")") // unlike a cast, it prints a value as pgoutput does
 		}
@@ -94,7 +94,7 @@ func (o *Outbox) readKeys(ctx context.Context, conn *pgx.Conn, info Info, ids []
 	var row []string
 	err := postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:former-keys */ SELECT ARRAY[%s] FROM %s WHERE %s AND %s IS NOT NULL",
 		strings.Join(values, ", "), o.Table.SQL(), info.Model.IDInSQL(postgres.Ident(keys.ID.Name), "$1::text[]::"+info.Model.IDArrayType()),
-		postgres.Ident(keys.Witness.Name))+o.GuardSQL("AND"), ids).
+		postgres.Ident(keys.SecondaryKey.Name))+o.GuardSQL("AND"), ids).
 		ForEach([]any{&row}, func() error { found[row[1]] = slices.Clone(row); return nil })
 	if postgres.IsInvalidValue(err) { // the role may not read the table, or the row id has another type
 		return nil, nil

@@ -40,7 +40,7 @@ func insertionOrder(created string, createdType columnType) []string {
 // ReusableIDs reports whether only an integer identifies a row, so that no column distinguishes a
 // new row from an old one after TRUNCATE … RESTART IDENTITY. See IDGeneration.
 func (m Model) ReusableIDs() bool {
-	return m.HasIntegerID() && m.Keys.ID.Name != "" && m.Keys.Witness == m.Keys.ID
+	return m.HasIntegerID() && m.Keys.ID.Name != "" && m.Keys.SecondaryKey == m.Keys.ID
 }
 
 // AdviseIdentity returns a warning and its fix if the table has ReusableIDs.

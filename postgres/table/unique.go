@@ -72,7 +72,7 @@ func (o *Outbox) readPartitionedUUIDs(ctx context.Context, conn *pgx.Conn, info 
 	var column string
 	var generated bool
 	keys := info.Model.Keys
-	rows := postgres.Prepared(ctx, conn, partitionedUUIDsSQL, info.TableOID, []string{keys.ID.Name, keys.Witness.Name})
+	rows := postgres.Prepared(ctx, conn, partitionedUUIDsSQL, info.TableOID, []string{keys.ID.Name, keys.SecondaryKey.Name})
 	err := rows.ForEach([]any{&column, &generated}, func() error {
 		if generated || info.Column(column).TypeOID == pgtype.UUIDOID {
 			info.unique.perPartition = true
@@ -88,7 +88,7 @@ func (o *Outbox) readPartitionedUUIDs(ctx context.Context, conn *pgx.Conn, info 
 
 // uniqueBy returns the index that makes the keys of a row unique, or 0 if a sequence does.
 func (info Info) uniqueBy() (index uint32, unique bool) {
-	at := slices.IndexFunc(info.unique.others, func(other string) bool { return other == "" || other == info.Model.Keys.Witness.Name })
+	at := slices.IndexFunc(info.unique.others, func(other string) bool { return other == "" || other == info.Model.Keys.SecondaryKey.Name })
 	if at < 0 {
 		return 0, false
 	}
@@ -178,7 +178,7 @@ const sampledRows = 10_000
 func (o *Outbox) CheckSampleUnique(ctx context.Context, conn *pgx.Conn, info Info) error {
 	keys := info.Model.Keys
 	return o.checkUnique(ctx, conn, info, fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s LIMIT %d",
-		postgres.Ident(keys.ID.Name), postgres.Ident(keys.Witness.Name), o.Table.SQL(), o.BacklogSQL(info), sampledRows))
+		postgres.Ident(keys.ID.Name), postgres.Ident(keys.SecondaryKey.Name), o.Table.SQL(), o.BacklogSQL(info), sampledRows))
 }
 
 // checkUnique looks up the keys that a query returns. CASE keeps the planner off the partial polling index, which

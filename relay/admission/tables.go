@@ -194,7 +194,7 @@ func (t *Tables) queueInspect(ctx context.Context, b *postgres.Batch) func() (st
 	}
 
 	reportState := t.queueReportDamage(ctx, b, state.For(o).Shape())
-	reportLetters := t.queueReportDamage(ctx, b, deadletter.For(o).Shape())
+	reportDeadLetters := t.queueReportDamage(ctx, b, deadletter.For(o).Shape())
 	return func() (state.OwnTables, error) {
 		found, err := lookUp()
 		if err != nil {
@@ -203,7 +203,7 @@ func (t *Tables) queueInspect(ctx context.Context, b *postgres.Batch) func() (st
 		if err := reportState(); err != nil {
 			return found, err
 		}
-		return found, reportLetters()
+		return found, reportDeadLetters()
 	}
 }
 
@@ -283,8 +283,8 @@ func (t *Tables) report(found state.OwnTables) {
 	// In another database, a table that exists has another OID without having been dropped.
 	swapped := replaced(t.known.Database, found.Database)
 	stateSwapped := swapped && found.State != 0 && replaced(t.known.State, found.State)
-	lettersSwapped := swapped && found.DeadLetters != 0 && replaced(t.known.DeadLetters, found.DeadLetters)
-	if stateSwapped || lettersSwapped {
+	deadLettersSwapped := swapped && found.DeadLetters != 0 && replaced(t.known.DeadLetters, found.DeadLetters)
+	if stateSwapped || deadLettersSwapped {
 		t.Log.Warn("the database was replaced by another one, as in a restore: events may be redelivered, and only its own dead letters apply",
 			"remedy", "if the old database still has a slot, run "+t.Outbox.Command("slot drop")+" against it (docs/operate/restore.md#restoring-a-backup)")
 	}
@@ -309,7 +309,7 @@ func (t *Tables) report(found state.OwnTables) {
 	rows := max(0, t.DeadLetters.Rows()-unwritten)
 	remedy := t.recoveryAdvice() + "; " + excludeTables
 	switch table := t.Outbox.Table.DeadLetters().SQL(); {
-	case lettersSwapped:
+	case deadLettersSwapped:
 		if rows > 0 {
 			t.Log.Warn("the former database had dead letters: if the new one lacks them, their events can be missing from Kafka",
 				"table", table, "rows", rows, "remedy", "if "+t.Outbox.Command("dead-letter list")+" does not show them, "+t.recoveryAdvice())

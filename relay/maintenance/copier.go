@@ -239,7 +239,7 @@ func (c *copier) send(ctx context.Context, copies ...*pendingCopy) (rejection, e
 	for _, l := range copies {
 		l.ack = make(ackChannel, 1)
 		e := c.sink.Acquire()
-		e.Record.SetAside(c.topic, &l.row.Event, l.row.Cause, l.row.HasValue)
+		e.Record.FillDeadLetter(c.topic, &l.row.Event, l.row.Cause, l.row.HasValue)
 		if err := c.sink.Send(ctx, e, l.ack, 0); err != nil {
 			l.ack <- err
 		}

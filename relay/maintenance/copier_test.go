@@ -86,7 +86,7 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 
 func newPendingCopy(key, payload string) *pendingCopy {
 	return &pendingCopy{
-		row: &deadletter.Copy{Event: outbox.Event{AggregateID: []byte(key), Payload: []byte(payload)}, Cause: router.Letter{Reason: "poison"}, HasValue: true},
+		row: &deadletter.Copy{Event: outbox.Event{AggregateID: []byte(key), Payload: []byte(payload)}, Cause: router.DeadLetter{Reason: "poison"}, HasValue: true},
 	}
 }
 

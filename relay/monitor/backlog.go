@@ -51,7 +51,7 @@ func (smp *sampler) setDrained(s *sample) {
 
 // measureBacklog finds the number and the age of the rows that Kafka has not acknowledged.
 func (smp *sampler) measureBacklog(ctx context.Context, s *sample, snap Snapshot) error {
-	f := smp.knownFacts(s, snap)
+	f := smp.knownInputs(s, snap)
 	spare := smp.budget.exhausted(s.At) && !smp.keeps(s) && s.flowing(&smp.last, snap)
 	f.source = drained
 	if !smp.caughtUp(s, snap) {
@@ -83,12 +83,12 @@ func (smp *sampler) measureBacklog(ctx context.Context, s *sample, snap Snapshot
 	return nil
 }
 
-// knownFacts returns the facts that need no query of the table.
-func (smp *sampler) knownFacts(s *sample, snap Snapshot) lagFacts {
+// knownInputs returns the facts that need no query of the table.
+func (smp *sampler) knownInputs(s *sample, snap Snapshot) lagInputs {
 	last := &smp.last
 	before := smp.lastProgress
 	now := snap.Progress
-	f := lagFacts{
+	f := lagInputs{
 		inFlight: waiting{int64(now.Counts.InFlight), snap.oldestRecord()},
 		watched:  last.lagKnown() || now.Published > before.Published,
 		walOnly:  s.WALOnly, streaming: snap.streaming(), slotUnknown: s.Failed[slotStatus] != nil,
@@ -127,7 +127,7 @@ func (smp *sampler) sourceOf(s *sample, snap Snapshot, spare bool) lagSource {
 }
 
 // queryBacklog adds the pending rows to f. It takes the age from the first rows alone, so that it is known however many follow.
-func (smp *sampler) queryBacklog(ctx context.Context, s *sample, rows table.Backlog, f *lagFacts) error {
+func (smp *sampler) queryBacklog(ctx context.Context, s *sample, rows table.Backlog, f *lagInputs) error {
 	head, err := smp.outbox.ReadHead(ctx, smp.conn, smp.server, rows)
 	if err != nil {
 		f.source = unreadable

@@ -23,8 +23,8 @@ func (w waiting) atLeast(other waiting) waiting {
 	return waiting{max(w.events, other.events), max(w.age, other.age)}
 }
 
-// lagFacts is all that one sample knows about the backlog.
-type lagFacts struct {
+// lagInputs is all that one sample knows about the backlog.
+type lagInputs struct {
 	source lagSource
 
 	table    waiting       // the pending rows, by backlogClock
@@ -44,7 +44,7 @@ type lagFacts struct {
 // chooseLag decides what a sample reports. Each fact is a lower bound, so the result is the highest that applies.
 // If counted is false, not even the presence of a backlog is known. If dated is false, w.age must not be reported:
 // the events were committed while nobody watched, and may be far older.
-func chooseLag(f lagFacts) (w waiting, counted, dated bool) {
+func chooseLag(f lagInputs) (w waiting, counted, dated bool) {
 	counted = true
 	switch f.source {
 	case noSource:

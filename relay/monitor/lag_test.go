@@ -11,34 +11,34 @@ import (
 func TestChooseLag(t *testing.T) {
 	const s = time.Second
 	for name, c := range map[string]struct {
-		facts lagFacts
-		want  string
+		inputs lagInputs
+		want   string
 	}{
-		"nothing shows the backlog": {lagFacts{inFlight: waiting{3, 9 * s}}, "unknown"},
-		"drained":                   {lagFacts{source: drained}, "0 for 0s"},
-		"empty table":               {lagFacts{source: inTable, inFlight: waiting{3, s}}, "0 for 0s"},
-		"pending rows":              {lagFacts{source: inTable, table: waiting{7, 5 * s}, dated: true}, "7 for 5s"},
-		"new rows":                  {lagFacts{source: inTable, table: waiting{7, 0}, dated: true}, "7 for 0s"},
+		"nothing shows the backlog": {lagInputs{inFlight: waiting{3, 9 * s}}, "unknown"},
+		"drained":                   {lagInputs{source: drained}, "0 for 0s"},
+		"empty table":               {lagInputs{source: inTable, inFlight: waiting{3, s}}, "0 for 0s"},
+		"pending rows":              {lagInputs{source: inTable, table: waiting{7, 5 * s}, dated: true}, "7 for 5s"},
+		"new rows":                  {lagInputs{source: inTable, table: waiting{7, 0}, dated: true}, "7 for 0s"},
 		"rows from before the start": {
-			lagFacts{source: inTable, table: waiting{7, 5 * s}, inFlight: waiting{7, 5 * s}, watched: true}, "7 of unknown age"},
-		"the first row is updated":  {lagFacts{source: inTable, table: waiting{7, 0}, firstFor: 40 * s}, "7 for 40s"},
-		"the search skips old rows": {lagFacts{source: inTable, partial: true, inFlight: waiting{3, s}, watched: true}, "3 for 1s"},
-		"deleted rows wait":         {lagFacts{source: inTable, inFlight: waiting{3, 20 * s}}, "3 for 20s"},
+			lagInputs{source: inTable, table: waiting{7, 5 * s}, inFlight: waiting{7, 5 * s}, watched: true}, "7 of unknown age"},
+		"the first row is updated":  {lagInputs{source: inTable, table: waiting{7, 0}, firstFor: 40 * s}, "7 for 40s"},
+		"the search skips old rows": {lagInputs{source: inTable, partial: true, inFlight: waiting{3, s}, watched: true}, "3 for 1s"},
+		"deleted rows wait":         {lagInputs{source: inTable, inFlight: waiting{3, 20 * s}}, "3 for 20s"},
 
-		"in flight":                  {lagFacts{source: inStream, inFlight: waiting{3, 0}, watched: true}, "3 for 0s"},
-		"in flight, after the start": {lagFacts{source: inStream, inFlight: waiting{3, 0}}, "3 of unknown age"},
-		"in flight, for long":        {lagFacts{source: inStream, inFlight: waiting{3, s}, firstFor: 15 * s}, "3 for 15s"},
+		"in flight":                  {lagInputs{source: inStream, inFlight: waiting{3, 0}, watched: true}, "3 for 0s"},
+		"in flight, after the start": {lagInputs{source: inStream, inFlight: waiting{3, 0}}, "3 of unknown age"},
+		"in flight, for long":        {lagInputs{source: inStream, inFlight: waiting{3, s}, firstFor: 15 * s}, "3 for 15s"},
 
-		"locked":                 {lagFacts{source: unreadable, watched: true}, "unknown"},
-		"locked, with a backlog": {lagFacts{source: unreadable, stuck: waiting{5000, time.Hour}, inFlight: waiting{3, s}}, "5000 for 1h0m0s"},
+		"locked":                 {lagInputs{source: unreadable, watched: true}, "unknown"},
+		"locked, with a backlog": {lagInputs{source: unreadable, stuck: waiting{5000, time.Hour}, inFlight: waiting{3, s}}, "5000 for 1h0m0s"},
 
-		"messages in flight":             {lagFacts{source: inTable, walOnly: true, streaming: true, inFlight: waiting{3, s}, watched: true}, "3 for 1s"},
-		"the slot lags":                  {lagFacts{source: drained, walOnly: true, unpublished: time.Minute}, "unknown"},
-		"the slot is unknown":            {lagFacts{source: drained, walOnly: true, slotUnknown: true}, "unknown"},
-		"the slot lags, and events wait": {lagFacts{source: inStream, walOnly: true, inFlight: waiting{3, s}, unpublished: time.Minute}, "3 for 1m0s"},
-		"the slot lags, but rows show":   {lagFacts{source: inTable, unpublished: time.Minute}, "0 for 0s"},
+		"messages in flight":             {lagInputs{source: inTable, walOnly: true, streaming: true, inFlight: waiting{3, s}, watched: true}, "3 for 1s"},
+		"the slot lags":                  {lagInputs{source: drained, walOnly: true, unpublished: time.Minute}, "unknown"},
+		"the slot is unknown":            {lagInputs{source: drained, walOnly: true, slotUnknown: true}, "unknown"},
+		"the slot lags, and events wait": {lagInputs{source: inStream, walOnly: true, inFlight: waiting{3, s}, unpublished: time.Minute}, "3 for 1m0s"},
+		"the slot lags, but rows show":   {lagInputs{source: inTable, unpublished: time.Minute}, "0 for 0s"},
 	} {
-		w, counted, dated := chooseLag(c.facts)
+		w, counted, dated := chooseLag(c.inputs)
 		got := fmt.Sprintf("%d for %v", w.events, w.age)
 		switch {
 		case !counted:
@@ -80,7 +80,7 @@ func TestLeaderInfersABacklogThatCannotBeRead(t *testing.T) {
 		"rows were published":   {Snapshot{Progress: Progress{Leader: true, Published: 1}}, 0},
 		"standby":               {Snapshot{Standby: true}, 0},
 	} {
-		f := db.knownFacts(&sample{At: db.last.At.Add(time.Minute)}, c.now)
+		f := db.knownInputs(&sample{At: db.last.At.Add(time.Minute)}, c.now)
 		f.source = unreadable
 		if w, _, dated := chooseLag(f); w.age != c.want || dated != (c.want > 0) {
 			t.Errorf("%s: got %v, known: %v", name, w.age, dated)

@@ -31,7 +31,7 @@ func (m *Monitor) Status() Status {
 	s := Status{
 		Mode: snap.Mode, Why: snap.ModeReason, Phase: snap.Phase, Since: snap.Progress.Since, Ready: true,
 		InFlight: snap.Progress.Counts.InFlight, InFlightBytes: snap.Progress.Counts.Bytes, Unsettled: snap.Progress.Counts.Unsettled,
-		Poll: snap.Poll, Heard: snap.LastMessage, Last: m.lastFailure(snap),
+		Poll: snap.Poll, LastMessage: snap.LastMessage, Last: m.lastFailure(snap),
 		Flow: Flow{
 			Table: m.target.Outbox.Table.String(), Topics: snap.Topics, AllTopics: snap.TopicCount,
 			Published: snap.Progress.Published, Latency: m.history.latencies(),
@@ -146,7 +146,7 @@ func Peek(ctx context.Context, t Target) (Status, error) {
 }
 
 func (s *Status) addSample(t *Target, latest *sample, lag time.Duration, marking *replication.KeptRows) {
-	s.Waits = latest.backlog(lag)
+	s.Backlog = latest.backlog(lag)
 	s.ToDo = append(s.ToDo, latest.toDo()...)
 	if latest.LeavingKeep {
 		s.ToDo = append(s.ToDo, leavingKeepToDo(marking))
@@ -272,8 +272,8 @@ func retentionToDo(err error) ToDo {
 }
 
 // backlog converts the sample. oldest is the current age of the oldest pending row.
-func (s *sample) backlog(oldest time.Duration) Waits {
-	w := Waits{Counted: &s.At, Led: &s.HasLeader, Aside: s.DeadLetters, PausedTopics: slices.Sorted(maps.Keys(s.Paused.Topics))}
+func (s *sample) backlog(oldest time.Duration) Backlog {
+	w := Backlog{Counted: &s.At, HasLeader: &s.HasLeader, DeadLetters: s.DeadLetters, PausedTopics: slices.Sorted(maps.Keys(s.Paused.Topics))}
 	if s.lagKnown() {
 		w.Oldest = new(oldest.Seconds())
 	}

@@ -90,7 +90,7 @@ type sample struct {
 	Hidden      []*postgres.FatalError // one for each table in which row-level security hides rows
 	Paused      state.Pause
 	Sharding    shardingSample
-	DeadLetters []Aside
+	DeadLetters []DeadLetterCount
 	Slot        *SlotState    // nil if the outbox has no slot
 	SlotLag     *slotLag      // nil if no event can be waiting in the slot
 	RowLock     *slot.RowLock // nil unless Snapshot.LockedRow has lasted

@@ -82,7 +82,7 @@ func statusOf(snap Snapshot, s *sample) Status {
 	m.running.Store(true)
 	if s != nil {
 		s.At = time.Now()
-		f := new(sampler).knownFacts(s, snap)
+		f := new(sampler).knownInputs(s, snap)
 		if s.Counted {
 			f.source = inTable
 			f.table = waiting{s.Pending, s.Oldest}

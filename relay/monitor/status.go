@@ -20,10 +20,10 @@ type Status struct {
 	InFlight      int       `json:"in_flight"`
 	InFlightBytes int64     `json:"in_flight_bytes"`
 	Unsettled     int       `json:"unsettled"`
-	Heard         time.Time `json:"last_message"`
+	LastMessage   time.Time `json:"last_message"`
 
 	Flow
-	Waits
+	Backlog
 	ToDo    []ToDo   `json:"to_do"`
 	Last    *Failure `json:"last_error"`
 	Gap     *Gap     `json:"last_gap,omitempty"`
@@ -68,13 +68,13 @@ type Flow struct {
 	Latency   []Latency `json:"latency"`
 }
 
-// Waits describes the backlog. It comes from PostgreSQL and does not require a running relay.
-type Waits struct {
-	Counted *time.Time `json:"counted_at"`     // nil if the other fields are unknown
-	Pending *int64     `json:"pending"`        // unacknowledged rows; nil if unknown
-	Oldest  *float64   `json:"oldest_seconds"` // since the commit of the oldest one; can be known without Pending
-	Led     *bool      `json:"led"`            // some relay holds the advisory lock
-	Aside   []Aside    `json:"set_aside"`
+// Backlog describes the backlog. It comes from PostgreSQL and does not require a running relay.
+type Backlog struct {
+	Counted     *time.Time        `json:"counted_at"`     // nil if the other fields are unknown
+	Pending     *int64            `json:"pending"`        // unacknowledged rows; nil if unknown
+	Oldest      *float64          `json:"oldest_seconds"` // since the commit of the oldest one; can be known without Pending
+	HasLeader   *bool             `json:"led"`            // some relay holds the advisory lock
+	DeadLetters []DeadLetterCount `json:"set_aside"`
 
 	Paused       *time.Time `json:"paused_since"` // nil unless the whole relay is paused
 	PausedTopics []string   `json:"paused_topics"`
@@ -93,8 +93,8 @@ type ToDo struct {
 	Command string `json:"command"`
 }
 
-// Aside counts the dead letters that share a reason and a code.
-type Aside = deadletter.ReasonCount
+// DeadLetterCount counts the dead letters that share a reason and a code.
+type DeadLetterCount = deadletter.ReasonCount
 
 // Gap is a range of WAL that the stream did not deliver.
 type Gap struct {

@@ -65,7 +65,7 @@ func (c *crashes) observeServer(statsReset string, timeline int32) {
 }
 
 // StreamEnded records how far a stream has read, and the error that has ended it, if any.
-func (k *Keeper) StreamEnded(reached pglogrepl.LSN, err error) {
+func (k *Controller) StreamEnded(reached pglogrepl.LSN, err error) {
 	c := &k.crashes
 	if reached > c.furthest {
 		c.furthest = reached
@@ -81,14 +81,14 @@ func (s *Start) detectCrash(ctx context.Context, timeline int32) {
 	rows, err := postgres.QuerySimple(ctx, s.sql.PgConn(), "/* walrelay:stats-reset */ SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver")
 	if err == nil && len(rows) == 1 {
 		statsReset = rows[0][0]
-	} else if s.keeper.crashes.broken {
+	} else if s.lifecycle.crashes.broken {
 		s.log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
 	}
-	s.keeper.crashes.observeServer(statsReset, timeline)
+	s.lifecycle.crashes.observeServer(statsReset, timeline)
 }
 
 // CheckCrashes returns a *postgres.ModeError if the stream must still wait after repeated crashes. It is for a relay that polls.
-func (k *Keeper) CheckCrashes(ctx context.Context) error {
+func (k *Controller) CheckCrashes(ctx context.Context) error {
 	if k.crashError() == nil {
 		return nil
 	}
@@ -98,7 +98,7 @@ func (k *Keeper) CheckCrashes(ctx context.Context) error {
 	})
 }
 
-func (k *Keeper) crashError() error {
+func (k *Controller) crashError() error {
 	c := &k.crashes
 	if !time.Now().Before(c.retryAt) {
 		return nil

@@ -17,7 +17,7 @@ import (
 
 // crashLoop plays the sessions of a relay against a server that crashes.
 type crashLoop struct {
-	Keeper
+	Controller
 	slot     slot.Status
 	info     table.Info
 	resets   int

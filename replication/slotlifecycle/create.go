@@ -29,7 +29,7 @@ const (
 // createSlot is the only function that creates the slot. The publication must exist, because a slot
 // cannot decode WAL that predates its publication. If check is set, repl must be in a new transaction,
 // and check runs in the slot's initial snapshot.
-func (k *Keeper) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, check func(context.Context) error) error {
+func (k *Controller) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, check func(context.Context) error) error {
 	snapshot := "NOEXPORT_SNAPSHOT"
 	option := "nothing"
 	if check != nil {
@@ -52,14 +52,14 @@ func (k *Keeper) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgC
 }
 
 // connectReplication opens a connection for createSlot, outside a streaming session.
-func (k *Keeper) connectReplication(ctx context.Context) (*pgconn.PgConn, error) {
+func (k *Controller) connectReplication(ctx context.Context) (*pgconn.PgConn, error) {
 	return postgres.ConnectReplication(ctx, k.outbox.Database, senderTimeout, k.log)
 }
 
 // createAndStream creates the slot, and the publication if it is missing. It fails if the table has
 // pending rows, unless they are to be skipped.
 func (s *Start) createAndStream(ctx context.Context, status slot.Status) error {
-	if err := s.keeper.preparePublication(ctx, s.sql, s.info, status, &s.record); err != nil {
+	if err := s.lifecycle.preparePublication(ctx, s.sql, s.info, status, &s.record); err != nil {
 		return err
 	}
 	if err := s.outbox.RaiseFloor(ctx, s.sql, s.info, func(ctx context.Context) error { return postgres.Ping(ctx, s.repl) }); err != nil {
@@ -75,12 +75,12 @@ func (s *Start) createAndStream(ctx context.Context, status slot.Status) error {
 		return fmt.Errorf("create slot: %w", err)
 	}
 
-	s.keeper.setup.creatingAt = 0
+	s.lifecycle.setup.creatingAt = 0
 	if s.needsCompleteSlot() && s.shared.HasState() {
-		s.keeper.setup.creatingAt = status.Current
+		s.lifecycle.setup.creatingAt = status.Current
 	}
 
-	if err := s.keeper.createSlot(ctx, s.sql, s.repl, s.info, s.checkNewSlot); err != nil {
+	if err := s.lifecycle.createSlot(ctx, s.sql, s.repl, s.info, s.checkNewSlot); err != nil {
 		return err
 	}
 	if !s.shared.HasState() {
@@ -105,7 +105,7 @@ func (s *Start) checkNewSlot(ctx context.Context) error {
 		return errors.Join(err, s.dropNewSlot(ctx))
 	}
 
-	s.keeper.setup.created()
+	s.lifecycle.setup.created()
 	return err
 }
 
@@ -114,9 +114,9 @@ func (s *Start) checkNewSlot(ctx context.Context) error {
 // It uses only the connection that holds the advisory lock. If that is lost, a successor may already stream from the slot,
 // which therefore stays, as after a kill. The next session of this process drops it if walrelay_state shows no successor.
 func (s *Start) dropNewSlot(ctx context.Context) error {
-	err := s.keeper.slots.UndoCreate(ctx, s.repl, reasonUnchecked)
+	err := s.lifecycle.slots.UndoCreate(ctx, s.repl, reasonUnchecked)
 	if err == nil {
-		s.keeper.forgetSlot()
+		s.lifecycle.forgetSlot()
 	}
 	return err
 }
@@ -127,7 +127,7 @@ func (s *Start) checkNoPending(ctx context.Context, conn *pgconn.PgConn) error {
 	if err != nil {
 		return err
 	}
-	if rows == 0 || s.keeper.setup.skipExisting {
+	if rows == 0 || s.lifecycle.setup.skipExisting {
 		return nil
 	}
 	return s.pendingRowsError(rows)
@@ -158,7 +158,7 @@ func (s *Start) countPending(ctx context.Context, conn *pgconn.PgConn) (int, err
 
 // pendingRowsError returns the error for n pending rows that a new slot would not stream.
 func (s *Start) pendingRowsError(n int) error {
-	if s.shared.HasState() && (s.keeper.settles() || s.info.HasPublishedAt) {
+	if s.shared.HasState() && (s.lifecycle.settles() || s.info.HasPublishedAt) {
 		return ErrNeedsPolling
 	}
 
@@ -171,7 +171,7 @@ func (s *Start) pendingRowsError(n int) error {
 	remedy := settle + "then start walrelay again"
 	switch migrate := "run " + s.outbox.Command("migrate up"); {
 	case s.shared.Temporary:
-	case s.keeper.settles():
+	case s.lifecycle.settles():
 		remedy = migrate + ", which lets a relay publish them first unless it has RELAY_EXISTING_ROWS=skip; or " + remedy
 	default: // the next relay takes this for a first start, at which it skips existing rows by default
 		remedy = settle + "then " + migrate + " and start walrelay again with RELAY_EXISTING_ROWS=publish, which publishes the rest"
@@ -187,7 +187,7 @@ func (s *Start) pendingRowsError(n int) error {
 
 // recreate replaces a dropped or invalidated slot. The caller must have stored an open WAL gap in
 // walrelay_state, so that no session assumes that the new slot has all pending rows.
-func (k *Keeper) recreate(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, status slot.Status) error {
+func (k *Controller) recreate(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, status slot.Status) error {
 	k.log.Warn("the slot is gone or invalidated, and the table cannot replace the WAL: creating a new slot at once", "slot", k.outbox.Names.Slot())
 	if err := k.dropLost(ctx, sql); err != nil {
 		return err

@@ -22,12 +22,12 @@ const deletesMemory = 7 * 24 * time.Hour
 // WALOnly reports whether events that the stream misses cannot be recovered from the table: with
 // RELAY_AFTER_PUBLISH=keep, or if the application is known to delete rows before they are
 // published.
-func (k *Keeper) WALOnly() bool { return k.shows() != state.ShowsAll }
+func (k *Controller) WALOnly() bool { return k.shows() != state.ShowsAll }
 
 // ObserveDeletes records whether the application was seen to delete an unpublished row, which makes
 // WALOnly true. That does not expire while the slot is over its limit, because the rest of the
 // backlog may contain deleted rows.
-func (k *Keeper) ObserveDeletes(deleted bool) {
+func (k *Controller) ObserveDeletes(deleted bool) {
 	if deleted {
 		k.deletedAt.Store(time.Now().Unix())
 	} else if at := k.deletedAt.Load(); at != 0 && isExpired(at) && k.slots.OverLimit(*k.lastStatus.Load()) == "" {
@@ -39,7 +39,7 @@ func isExpired(deletedAt int64) bool { return time.Since(time.Unix(deletedAt, 0)
 
 // recallDeletes adopts the deletes that are stored for any shard of the table. It must precede every
 // decision to give up WAL, because this process may never have streamed.
-func (k *Keeper) recallDeletes(ctx context.Context, sql *pgx.Conn) error {
+func (k *Controller) recallDeletes(ctx context.Context, sql *pgx.Conn) error {
 	for _, id := range shard.All(k.outbox.Shard.Count) {
 		record, _, err := k.stateTable.Shard(id).ReadSlot(ctx, sql)
 		if err != nil {
@@ -54,7 +54,7 @@ func (k *Keeper) recallDeletes(ctx context.Context, sql *pgx.Conn) error {
 }
 
 // storeDeletes adds the observed deletes to the slot's record while no stream writes it.
-func (k *Keeper) storeDeletes(ctx context.Context, sql *pgx.Conn, info table.Info) error {
+func (k *Controller) storeDeletes(ctx context.Context, sql *pgx.Conn, info table.Info) error {
 	if k.deletedAt.Load() == 0 {
 		return nil
 	}
@@ -79,7 +79,7 @@ func (k *Keeper) storeDeletes(ctx context.Context, sql *pgx.Conn, info table.Inf
 // StoreDeletes stores the first observed delete at once. Record would do so only when the slot can
 // advance, which one unacknowledged event prevents.
 func (w *Watcher) StoreDeletes(ctx context.Context, conn *pgx.Conn) error {
-	if w.record.DeletedAt != 0 || w.keeper.deletedAt.Load() == 0 || !w.keeper.shared.HasState() {
+	if w.record.DeletedAt != 0 || w.lifecycle.deletedAt.Load() == 0 || !w.lifecycle.shared.HasState() {
 		return nil
 	}
 	return w.Record(ctx, conn, w.record.Confirmed)

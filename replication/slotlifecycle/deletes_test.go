@@ -23,11 +23,11 @@ func (r *rig) recordSlot(t *testing.T, deletedAt int64) {
 
 // A new leader can reach the disk guard before any session has read the slot's record, for example while it is paused.
 func TestDiskGuardRecallsTheDeletesThatAnotherRelayHasSeen(t *testing.T) {
-	for name, guard := range map[string]func(*Keeper, context.Context) error{
-		"fallback":         (*Keeper).Abandon,
-		"handover":         (*Keeper).Prepare,
-		"without the lock": (*Keeper).guardIfNoLeader,
-		"periodic":         func(k *Keeper, ctx context.Context) error { _, err := k.guard(ctx); return err },
+	for name, guard := range map[string]func(*Controller, context.Context) error{
+		"fallback":         (*Controller).Abandon,
+		"handover":         (*Controller).Prepare,
+		"without the lock": (*Controller).guardIfNoLeader,
+		"periodic":         func(k *Controller, ctx context.Context) error { _, err := k.guard(ctx); return err },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -36,7 +36,7 @@ func TestDiskGuardRecallsTheDeletesThatAnotherRelayHasSeen(t *testing.T) {
 				before, _ := r.server.Slot(slotName)
 				r.server.Noise(2 << 20)
 				r.server.Flush()
-				must(t, guard(r.Keeper, t.Context()))
+				must(t, guard(r.Controller, t.Context()))
 				if after, exists := r.server.Slot(slotName); !exists || after.ConfirmedFlushLSN != before.ConfirmedFlushLSN {
 					t.Errorf("the slot was dropped or replaced: %+v", after)
 				}
@@ -71,7 +71,7 @@ func TestUndecodableWALIsSkippedOnlyIfTheTableHasItsEvents(t *testing.T) {
 			started, _, err := postgres.StartTimeAndLSN(ctx, r.sql)
 			must(t, err)
 			r.Skip(&Undecodable{Gap: state.Gap{Cause: state.CauseEncoding, To: w.Current}, ServerStarted: started, Err: io.EOF})
-			x := &Start{keeper: r.Keeper, outbox: r.outbox, shared: r.shared, log: r.log, sql: r.sql, info: r.info}
+			x := &Start{lifecycle: r.Controller, outbox: r.outbox, shared: r.shared, log: r.log, sql: r.sql, info: r.info}
 			must(t, x.skipUndecodable(ctx, w))
 			if after, _ := r.server.Slot(slotName); after.ConfirmedFlushLSN > w.ConfirmedFlush != (deletedAt == 0) {
 				t.Errorf("with DeletedAt=%d, the slot went from %v to %v", deletedAt, w.ConfirmedFlush, after.ConfirmedFlushLSN)

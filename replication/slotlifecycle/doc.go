@@ -2,7 +2,7 @@
 // reports the WAL that the slot fails to deliver, and hands the table over between polling and
 // streaming. Package replication only reads from the slot that it is given.
 //
-// A [Keeper] lasts for the process. A streaming session gets a [Start] from it, which carries out
+// A [Controller] lasts for the process. A streaming session gets a [Start] from it, which carries out
 // the result of [Plan], and keeps a [Watcher] and an [Overlap] while it streams. While no session
 // streams, a [Guard] checks the slot.
 //
@@ -11,11 +11,11 @@
 // The handover from polling to streaming maintains one invariant: every row is either visible in a
 // snapshot S and published from the table, or invisible in S and contained in the slot.
 //
-//  1. While the table is polled, [Keeper.Prepare] creates the slot and waits for all running write
+//  1. While the table is polled, [Controller.Prepare] creates the slot and waits for all running write
 //     transactions. One of them may have committed before the slot's start and still be invisible,
 //     waiting for a synchronous standby.
 //  2. The poller releases the advisory lock, and the session takes it on its replication connection.
-//  3. [Keeper.Start] stores the phase "copying". [Start.PendingRows] takes S and returns its pending
+//  3. [Controller.Start] stores the phase "copying". [Start.PendingRows] takes S and returns its pending
 //     rows, which the caller publishes and settles (marks as published or deletes).
 //  4. [Start.Copied] stores the phase "streaming", S, and an LSN after every commit visible in S. The
 //     stream skips those commits, except rows that were deleted before they were polled ([Overlap]).

@@ -25,7 +25,7 @@ const (
 // MustWait returns why the relay should retry streaming instead of polling, or "". It waits only for
 // an intact slot. Polling would publish newer events before those whose rows were deleted, and would not
 // wait for standbys. With an error, the reason is the one that was known before.
-func (k *Keeper) MustWait(ctx context.Context) (why string, err error) {
+func (k *Controller) MustWait(ctx context.Context) (why string, err error) {
 	err = k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
 		if !status.Usable(info) || !status.Publishes() || len(status.MissingColumns) > 0 {
 			return nil
@@ -38,11 +38,11 @@ func (k *Keeper) MustWait(ctx context.Context) (why string, err error) {
 		// If walrelay_state is unreadable, rely on the deletes that this process has seen. Polling
 		// by mistake does not drop the slot, so its events can still be streamed later.
 		_ = k.recallDeletes(ctx, sql)
-		why = k.guardFacts(status).whyNotPoll()
+		why = k.guardInputs(status).whyNotPoll()
 		return nil
 	})
 	if err != nil {
-		why = k.guardFacts(*k.lastStatus.Load()).whyNotPoll()
+		why = k.guardInputs(*k.lastStatus.Load()).whyNotPoll()
 	}
 	return why, err
 }
@@ -50,7 +50,7 @@ func (k *Keeper) MustWait(ctx context.Context) (why string, err error) {
 // Abandon switches the table to polling and, if the disk guard still demands it, drops the slot and reports
 // the gap. It does not wait for Kafka, because the server's disk is at risk. It does nothing if another relay
 // has become leader.
-func (k *Keeper) Abandon(ctx context.Context) error {
+func (k *Controller) Abandon(ctx context.Context) error {
 	return k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
 		for deadline := time.Now().Add(lockTimeout); ; {
 			won, err := leader.New(sql.PgConn(), info.TableOID, k.outbox.Shard).TryAcquire(ctx)
@@ -80,7 +80,7 @@ func (k *Keeper) Abandon(ctx context.Context) error {
 
 // CanResume reports whether a stream can continue without polling first: the slot is usable, and no
 // open gap awaits recovery from the table.
-func (k *Keeper) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
+func (k *Controller) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
 	status, err := k.slots.Status(ctx, sql)
 	usable := status.Slot && !status.Lost()
 	if err != nil {
@@ -96,7 +96,7 @@ func (k *Keeper) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
 // BeginPolling checks for a WAL gap and starts to record the published rows, so that a later stream
 // can skip them. conn holds the advisory lock, and phase is the one stored in walrelay_state.
 // streamed lists rows that the last stream of this process has published.
-func (k *Keeper) BeginPolling(ctx context.Context, conn *pgx.Conn, info table.Info, phase state.Phase, streamed []checkpoint.Pending) error {
+func (k *Controller) BeginPolling(ctx context.Context, conn *pgx.Conn, info table.Info, phase state.Phase, streamed []checkpoint.Pending) error {
 	status, err := k.slots.Status(ctx, conn)
 	if err != nil {
 		return err
@@ -136,7 +136,7 @@ func (k *Keeper) BeginPolling(ctx context.Context, conn *pgx.Conn, info table.In
 
 // firstUnpublished returns an LSN after every commit that a stream or an earlier handover has
 // published. Without stored progress, that is the end of the WAL.
-func (k *Keeper) firstUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (pglogrepl.LSN, error) {
+func (k *Controller) firstUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (pglogrepl.LSN, error) {
 	progress, err := k.stateTable.ReadProgress(ctx, sql, info, k.StreamName())
 	if err != nil {
 		return status.Current, err

@@ -33,42 +33,42 @@ func newGapCounter(reg prometheus.Registerer) *prometheus.CounterVec {
 // checkContinuity detects a gap before the session streams, and replaces a lost slot at once if the
 // WAL is the only copy of the events. It returns the new state of the slot.
 func (s *Start) checkContinuity(ctx context.Context, status slot.Status) (_ slot.Status, err error) {
-	s.keeper.observePublication(status)
+	s.lifecycle.observePublication(status)
 	if !s.shared.HasState() {
-		s.record.Publication = s.keeper.last.record.Publication
-		s.record.Verified = s.keeper.last.record.Verified
+		s.record.Publication = s.lifecycle.last.record.Publication
+		s.record.Verified = s.lifecycle.last.record.Verified
 
 		switch {
 		case status.Lost():
-			s.keeper.reportGap(state.Gap{Cause: state.CauseSlotLost, From: status.ConfirmedFlush, To: status.Current})
-		case !status.Slot && s.keeper.last.streamed:
-			s.keeper.reportGap(state.Gap{Cause: state.CauseSlotGone, From: s.keeper.last.settled, To: status.Current})
+			s.lifecycle.reportGap(state.Gap{Cause: state.CauseSlotLost, From: status.ConfirmedFlush, To: status.Current})
+		case !status.Slot && s.lifecycle.last.streamed:
+			s.lifecycle.reportGap(state.Gap{Cause: state.CauseSlotGone, From: s.lifecycle.last.settled, To: status.Current})
 		}
 		return status, nil
 	}
 
-	s.record, s.gap, err = s.keeper.detectGap(ctx, s.sql, s.info, status, s.stored.Phase)
+	s.record, s.gap, err = s.lifecycle.detectGap(ctx, s.sql, s.info, status, s.stored.Phase)
 	if err != nil {
 		return status, err
 	}
 	if status.Usable(s.info) {
 		return status, s.skipUndecodable(ctx, status)
 	}
-	if !s.gap.Open || !s.keeper.judge(status).recreate {
+	if !s.gap.Open || !s.lifecycle.decide(status).recreate {
 		return status, nil
 	}
 
-	if err := s.keeper.recreate(ctx, s.sql, s.repl, s.info, status); err != nil {
+	if err := s.lifecycle.recreate(ctx, s.sql, s.repl, s.info, status); err != nil {
 		return status, err
 	}
 
-	return s.keeper.slots.Status(ctx, s.sql)
+	return s.lifecycle.slots.Status(ctx, s.sql)
 }
 
 // detectGap compares the slot with the position stored in walrelay_state, and records a gap if the
 // stream will miss part of the WAL. It returns the stored slot record and the last gap. The relay
 // must be the leader.
-func (k *Keeper) detectGap(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, phase state.Phase) (state.SlotRecord, state.Gap, error) {
+func (k *Controller) detectGap(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, phase state.Phase) (state.SlotRecord, state.Gap, error) {
 	record, gap, err := k.stateTable.ReadSlot(ctx, conn)
 	if err != nil {
 		return record, gap, err
@@ -119,7 +119,7 @@ func (k *Keeper) detectGap(ctx context.Context, conn *pgx.Conn, info table.Info,
 
 // openGap reports a WAL gap and stores it as open until streaming resumes. It merges it with a
 // stored gap that is still open. Without walrelay_state it only reports the gap, and Open is false.
-func (k *Keeper) openGap(ctx context.Context, conn *pgx.Conn, info table.Info, g state.Gap) (state.Gap, error) {
+func (k *Controller) openGap(ctx context.Context, conn *pgx.Conn, info table.Info, g state.Gap) (state.Gap, error) {
 	if !k.shared.HasState() {
 		return k.reportGap(g), nil
 	}
@@ -139,7 +139,7 @@ func (k *Keeper) openGap(ctx context.Context, conn *pgx.Conn, info table.Info, g
 }
 
 // reportGap logs and counts a gap, once even if storing it has to be retried.
-func (k *Keeper) reportGap(g state.Gap) state.Gap {
+func (k *Controller) reportGap(g state.Gap) state.Gap {
 	g.At = time.Now().UTC()
 	g.WALOnly = k.WALOnly()
 
@@ -151,7 +151,7 @@ func (k *Keeper) reportGap(g state.Gap) state.Gap {
 	return g
 }
 
-func (k *Keeper) logGap(message string, g state.Gap) {
+func (k *Controller) logGap(message string, g state.Gap) {
 	level := slog.LevelWarn
 	if g.WALOnly {
 		level = slog.LevelError
@@ -161,7 +161,7 @@ func (k *Keeper) logGap(message string, g state.Gap) {
 }
 
 // LastGap returns the last gap that this process has reported, or nil.
-func (k *Keeper) LastGap() *state.Gap { return k.lastGap.Load() }
+func (k *Controller) LastGap() *state.Gap { return k.lastGap.Load() }
 
 // closeGap records that the stream resumes after the open gap, if there is one.
 func (s *Start) closeGap(ctx context.Context) error {
@@ -174,11 +174,11 @@ func (s *Start) closeGap(ctx context.Context) error {
 	g.To = max(g.To, s.confirmed)
 
 	// Log first: an interrupted write can still commit, and no later session would then report the final range.
-	s.keeper.logGap("WAL gap closed: the stream resumes after this range", g)
-	if err := s.keeper.stateTable.WriteGap(ctx, s.sql, s.info, g); err != nil {
+	s.lifecycle.logGap("WAL gap closed: the stream resumes after this range", g)
+	if err := s.lifecycle.stateTable.WriteGap(ctx, s.sql, s.info, g); err != nil {
 		return err
 	}
 
-	s.keeper.lastGap.Store(&g)
+	s.lifecycle.lastGap.Store(&g)
 	return nil
 }

@@ -23,20 +23,20 @@ import (
 // walsenderGrace is the time for our own walsender to notice that its client has gone.
 const walsenderGrace = 5 * time.Second
 
-// guardFacts is everything that the guard's decision depends on.
-type guardFacts struct {
+// guardInputs is everything that the guard's decision depends on.
+type guardInputs struct {
 	exists    bool
 	lost      bool // PostgreSQL has invalidated the slot
 	twoPhase  bool
 	overLimit bool // it retains too much WAL
 	caughtUp  bool // most of that WAL is confirmed, and is retained for an open transaction
 	mayPoll   bool
-	walOnly   bool // see Keeper.WALOnly
+	walOnly   bool // see Controller.WALOnly
 	standbys  bool // the stream waits for standbys, and the publication allows streaming
 }
 
 // whyNotPoll returns why polling cannot replace an intact slot, or "".
-func (f guardFacts) whyNotPoll() string {
+func (f guardInputs) whyNotPoll() string {
 	switch {
 	case f.walOnly:
 		return "the application deletes rows before they are published"
@@ -47,12 +47,12 @@ func (f guardFacts) whyNotPoll() string {
 }
 
 // lagging reports whether the slot retains too much WAL because the relay has not caught up.
-func (f guardFacts) lagging() bool { return f.overLimit && !f.caughtUp }
+func (f guardInputs) lagging() bool { return f.overLimit && !f.caughtUp }
 
-// verdict is the guard's decision. The zero value keeps the slot. Several parts can apply at once: a
+// guardDecision is the guard's decision. The zero value keeps the slot. Several parts can apply at once: a
 // lost slot can be both dropped and recreated. A session never drops its own slot, so it acts on
 // retention, and leaves drop to the fallback that follows.
-type verdict struct {
+type guardDecision struct {
 	drop      bool // polling replaces the slot
 	recreate  bool // events are being lost for lack of a slot
 	retention retention
@@ -68,9 +68,9 @@ const (
 	fallBack               // the session must end, so that the slot can be dropped
 )
 
-func decideGuard(f guardFacts) verdict {
+func decideGuard(f guardInputs) guardDecision {
 	expendable := f.whyNotPoll() == ""
-	v := verdict{
+	v := guardDecision{
 		drop:     f.exists && f.mayPoll && (f.lost || f.twoPhase && !f.walOnly || f.lagging() && expendable),
 		recreate: f.walOnly && (!f.exists || f.lost),
 	}
@@ -85,26 +85,28 @@ func decideGuard(f guardFacts) verdict {
 	return v
 }
 
-// guardFacts describes a slot. Its own position can understate the progress: an idle relay confirms only
+// guardInputs describes a slot. Its own position can understate the progress: an idle relay confirms only
 // every few seconds, and a restart of PostgreSQL can rewind it to the start of a long transaction.
-func (k *Keeper) guardFacts(status slot.Status) guardFacts {
+func (k *Controller) guardInputs(status slot.Status) guardInputs {
 	if settled := pglogrepl.LSN(k.settledLSN.Load()); settled <= status.Current {
 		status.ConfirmedFlush = max(status.ConfirmedFlush, settled)
 	}
 
-	return guardFacts{
+	return guardInputs{
 		exists: status.Slot, lost: status.Lost(), twoPhase: status.TwoPhase, overLimit: k.slots.OverLimit(status) != "", caughtUp: k.slots.CaughtUp(status),
 		mayPoll: k.mayPoll && k.settles(), walOnly: k.WALOnly(), standbys: status.AwaitsStandbys && status.Publishes() && len(status.MissingColumns) == 0,
 	}
 }
 
-func (k *Keeper) judge(status slot.Status) verdict { return decideGuard(k.guardFacts(status)) }
+func (k *Controller) decide(status slot.Status) guardDecision {
+	return decideGuard(k.guardInputs(status))
+}
 
 // checkLimit is the disk guard of a session. It returns an error with postgres.CauseRetainedWAL if the
 // slot must be dropped. If the relay cannot poll instead, it warns once each time the limit is crossed.
-func (k *Keeper) checkLimit(status slot.Status) error {
+func (k *Controller) checkLimit(status slot.Status) error {
 	const remedy = "check whether Kafka is unavailable or the table is locked"
-	switch k.judge(status).retention {
+	switch k.decide(status).retention {
 	case withinLimit:
 		k.warnedOverLimit.Store(false)
 		k.warnedRetention.Store(false)
@@ -120,12 +122,12 @@ func (k *Keeper) checkLimit(status slot.Status) error {
 }
 
 // whyKept explains why the guard does not drop a lagging slot.
-func (k *Keeper) whyKept(status slot.Status) string {
+func (k *Controller) whyKept(status slot.Status) string {
 	if !k.settles() {
 		return "the relay keeps the slot, because with RELAY_AFTER_PUBLISH=keep the table cannot replace it"
 	}
 
-	if why := k.guardFacts(status).whyNotPoll(); why != "" {
+	if why := k.guardInputs(status).whyNotPoll(); why != "" {
 		return "the relay keeps the slot, because " + why
 	}
 	return "RELAY_MODE=auto would drop the slot and poll, which loses events only if the application deletes its rows"
@@ -135,11 +137,11 @@ var errSlotLost = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the 
 
 // CheckIdle is the disk guard of a session that does not stream yet, and may wait for Kafka or an
 // operator. It returns an error if the session must end, so that the slot can be recreated or dropped.
-func (k *Keeper) CheckIdle(ctx context.Context) (failure error) {
+func (k *Controller) CheckIdle(ctx context.Context) (failure error) {
 	_ = k.withSlot(ctx, func(_ *pgx.Conn, _ table.Info, status slot.Status) error { // after an error, the next call checks again
 		k.lastStatus.Store(&status)
 		failure = errSlotLost
-		if !k.judge(status).recreate {
+		if !k.decide(status).recreate {
 			failure = k.checkLimit(status)
 		}
 		return nil
@@ -148,7 +150,7 @@ func (k *Keeper) CheckIdle(ctx context.Context) (failure error) {
 }
 
 // discardIfReplaceable drops the slot if polling can replace it. It returns the new state of the slot.
-func (k *Keeper) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (slot.Status, error) {
+func (k *Controller) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (slot.Status, error) {
 	if drop, err := k.confirmDrop(ctx, sql, status); !drop {
 		return status, err
 	}
@@ -159,16 +161,16 @@ func (k *Keeper) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, info t
 }
 
 // confirmDrop reports whether the slot is to be dropped, in view of the deletes that other relays have seen too.
-func (k *Keeper) confirmDrop(ctx context.Context, sql *pgx.Conn, status slot.Status) (bool, error) {
-	if drop := k.judge(status).drop; !drop || status.Lost() {
+func (k *Controller) confirmDrop(ctx context.Context, sql *pgx.Conn, status slot.Status) (bool, error) {
+	if drop := k.decide(status).drop; !drop || status.Lost() {
 		return drop, nil
 	}
 	err := k.recallDeletes(ctx, sql)
-	return err == nil && k.judge(status).drop, err
+	return err == nil && k.decide(status).drop, err
 }
 
 // discard drops the slot, which requires confirmDrop, and reports the WAL that it still held as a gap.
-func (k *Keeper) discard(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
+func (k *Controller) discard(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
 	switch { // detectGap reports the gap of an unusable slot
 	case status.Lost():
 		return ignoreForeign(k.dropLost(ctx, sql))
@@ -195,12 +197,12 @@ func (k *Keeper) discard(ctx context.Context, sql *pgx.Conn, info table.Info, st
 	return err
 }
 
-func (k *Keeper) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
+func (k *Controller) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
 	return k.applyDrop(ctx, sql, slot.Change{Reason: reason})
 }
 
 // dropLost drops an invalidated slot, but not its replacement, which may hold the only copy of new events.
-func (k *Keeper) dropLost(ctx context.Context, sql *pgx.Conn) error {
+func (k *Controller) dropLost(ctx context.Context, sql *pgx.Conn) error {
 	err := k.applyDrop(ctx, sql, slot.Change{Reason: "PostgreSQL has invalidated it", IfLost: true})
 	if errors.Is(err, slot.ErrReplaced) {
 		return &delivery.RestartError{Reason: delivery.ReasonGap, Text: err.Error()}
@@ -208,7 +210,7 @@ func (k *Keeper) dropLost(ctx context.Context, sql *pgx.Conn) error {
 	return err
 }
 
-func (k *Keeper) applyDrop(ctx context.Context, sql *pgx.Conn, c slot.Change) error {
+func (k *Controller) applyDrop(ctx context.Context, sql *pgx.Conn, c slot.Change) error {
 	c.Slot = k.outbox.Names.Slot()
 	c.Owner = k.slots.Owner()
 	c.Grace = walsenderGrace
@@ -220,7 +222,7 @@ func (k *Keeper) applyDrop(ctx context.Context, sql *pgx.Conn, c slot.Change) er
 	return err
 }
 
-func (k *Keeper) forgetSlot() {
+func (k *Controller) forgetSlot() {
 	k.setup.prepared = 0
 	k.setup.creatingAt = 0
 	k.polled.stop()

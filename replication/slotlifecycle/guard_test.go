@@ -12,13 +12,13 @@ import (
 
 // Exactly one row of each table applies to each combination of facts.
 func TestDecideGuard(t *testing.T) {
-	var f guardFacts
+	var f guardInputs
 	flags := map[string]*bool{
 		"exists": &f.exists, "lost": &f.lost, "twoPhase": &f.twoPhase, "overLimit": &f.overLimit, "caughtUp": &f.caughtUp,
 		"mayPoll": &f.mayPoll, "walOnly": &f.walOnly, "standbys": &f.standbys,
 	}
 
-	changes := map[string]verdict{
+	changes := map[string]guardDecision{
 		"!exists !walOnly":                       {},
 		"!exists walOnly":                        {recreate: true},
 		"exists lost !mayPoll !walOnly":          {},

@@ -27,8 +27,8 @@ const (
 // Guard runs the disk guard while no streaming session does: while the relay polls, and between two
 // sessions, which can last as long as a Kafka outage. One goroutine uses it.
 type Guard struct {
-	keeper *Keeper
-	leads  func() bool // nil between sessions
+	lifecycle *Controller
+	leads     func() bool // nil between sessions
 
 	next   time.Time
 	noSlot bool // the last check left no slot to guard
@@ -37,11 +37,13 @@ type Guard struct {
 
 // GuardWhilePolling returns a Guard that acts only while leads reports that the relay holds the advisory
 // lock. Once no slot is left, it rests until Reset.
-func (k *Keeper) GuardWhilePolling(leads func() bool) *Guard { return &Guard{keeper: k, leads: leads} }
+func (k *Controller) GuardWhilePolling(leads func() bool) *Guard {
+	return &Guard{lifecycle: k, leads: leads}
+}
 
 // GuardBetweenSessions returns a Guard for the time after a session. In at-least-once the caller must
 // hold the advisory lock. In exactly-once the Guard takes it when it has to.
-func (k *Keeper) GuardBetweenSessions() *Guard { return &Guard{keeper: k} }
+func (k *Controller) GuardBetweenSessions() *Guard { return &Guard{lifecycle: k} }
 
 // NoSlot reports whether the last check left no slot to guard.
 func (g *Guard) NoSlot() bool { return g.noSlot }
@@ -71,7 +73,7 @@ func (g *Guard) Run(ctx context.Context) error {
 }
 
 func (g *Guard) due() bool {
-	k := g.keeper
+	k := g.lifecycle
 	if !k.mayPoll && !k.WALOnly() || !k.shared.HasState() || time.Now().Before(g.next) {
 		return false
 	}
@@ -79,7 +81,7 @@ func (g *Guard) due() bool {
 }
 
 func (g *Guard) check(ctx context.Context) {
-	k := g.keeper
+	k := g.lifecycle
 	remains := true
 	var err error
 	if g.leads == nil && k.shared.Guarantee.Transactional() { // exactly-once holds no advisory lock between sessions
@@ -102,7 +104,7 @@ func (g *Guard) check(ctx context.Context) {
 // guard drops the slot if it retains too much WAL and the relay can poll instead. It recreates a
 // lost slot if the WAL is the only copy of the events. It is for a leader that polls or waits for
 // Kafka, and reports whether a slot remains to be checked.
-func (k *Keeper) guard(ctx context.Context) (remains bool, err error) {
+func (k *Controller) guard(ctx context.Context) (remains bool, err error) {
 	err = k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) (err error) {
 		status, err = k.discardIfReplaceable(ctx, sql, info, status)
 		if err != nil {
@@ -111,7 +113,7 @@ func (k *Keeper) guard(ctx context.Context) (remains bool, err error) {
 
 		_ = k.checkLimit(status) // only for its warning: there is no session to end
 		remains = status.Usable(info)
-		if k.judge(status).recreate {
+		if k.decide(status).recreate {
 			remains, err = k.recreateOutsideSession(ctx, sql, status)
 		}
 		return cmp.Or(ignoreForeign(err), k.storeDeletes(ctx, sql, info))
@@ -124,9 +126,9 @@ func (k *Keeper) guard(ctx context.Context) (remains bool, err error) {
 
 // guardIfNoLeader is guard for a relay without the advisory lock. It takes the lock only while it
 // changes the slot, and does nothing if another relay holds it.
-func (k *Keeper) guardIfNoLeader(ctx context.Context) error {
+func (k *Controller) guardIfNoLeader(ctx context.Context) error {
 	return k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
-		if verdict := k.judge(status); !verdict.drop && !verdict.recreate {
+		if decision := k.decide(status); !decision.drop && !decision.recreate {
 			return k.checkLimit(status)
 		}
 
@@ -142,7 +144,7 @@ func (k *Keeper) guardIfNoLeader(ctx context.Context) error {
 	})
 }
 
-func (k *Keeper) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, status slot.Status) (created bool, err error) {
+func (k *Controller) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, status slot.Status) (created bool, err error) {
 	info, err := k.Inspect(ctx, sql)
 	if err != nil {
 		return false, err

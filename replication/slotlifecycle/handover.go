@@ -24,7 +24,7 @@ const copyLimit = 50_000
 // Prepare makes the slot ready for the switch from polling to streaming: it creates the slot if
 // necessary and waits for running write transactions. It runs concurrently with a polling session,
 // on its own connections, and does not take the advisory lock.
-func (k *Keeper) Prepare(ctx context.Context) (err error) {
+func (k *Controller) Prepare(ctx context.Context) (err error) {
 	sql, err := postgres.Connect(ctx, k.outbox.Database, 0)
 	if err != nil {
 		return err
@@ -108,7 +108,7 @@ func (k *Keeper) Prepare(ctx context.Context) (err error) {
 
 // recordFirstSlot stores the position of a slot that has never streamed. It already collects events,
 // so losing it before the first stream is a WAL gap too.
-func (k *Keeper) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info table.Info, r state.SlotRecord) error {
+func (k *Controller) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info table.Info, r state.SlotRecord) error {
 	status, err := k.slots.Status(ctx, sql)
 	if err != nil {
 		return err
@@ -134,10 +134,10 @@ func (s *Start) Inherit(ctx context.Context, published []checkpoint.Pending) err
 		return nil
 	}
 
-	if err := s.keeper.polled.claim(ctx, s.sql, s.info.TableOID, 0); err != nil {
+	if err := s.lifecycle.polled.claim(ctx, s.sql, s.info.TableOID, 0); err != nil {
 		return err
 	}
-	return s.keeper.polled.Store(ctx, s.sql, published)
+	return s.lifecycle.polled.Store(ctx, s.sql, published)
 }
 
 // PendingRows returns, in order, the ids of the rows that a copying session must publish from the table.
@@ -152,7 +152,7 @@ func (s *Start) PendingRows(ctx context.Context, verifyLock func(context.Context
 		return nil, err
 	}
 	if len(rows) > copyLimit {
-		s.keeper.setup.prepared = 0
+		s.lifecycle.setup.prepared = 0
 		return nil, errors.Join(ErrNeedsPolling, s.writeState(ctx, state.State{Phase: state.Polling}))
 	}
 
@@ -192,7 +192,7 @@ func (s *Start) Copied(ctx context.Context, rows int) error {
 		return err
 	}
 
-	s.keeper.polled.handOver(s.snapshot)
+	s.lifecycle.polled.handOver(s.snapshot)
 	s.log.Info("handover complete: streaming from the slot", "slot", s.outbox.Names.Slot(), "rows_copied", rows, "snapshot", s.snapshot, "lsn", at.String())
 	return nil
 }

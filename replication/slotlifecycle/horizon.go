@@ -35,6 +35,6 @@ func (n *nextHorizon) advance(last state.Horizon, lsn pglogrepl.LSN) state.Horiz
 
 // awaitsRecovery reports whether the stream has continued past missed rows, which the horizon must not pass.
 func (w *Watcher) awaitsRecovery() bool {
-	own := w.keeper.LastGap()
+	own := w.lifecycle.LastGap()
 	return w.gap.Unrecovered() || own != nil && own.At.After(w.gap.At) && own.Unrecovered()
 }

@@ -21,7 +21,7 @@ import (
 	"walrelay/postgres/table"
 )
 
-// Options configure a Keeper.
+// Options configure a Controller.
 type Options struct {
 	Shared       *delivery.Shared
 	Names        *slot.Names // the same as Shared.Outbox.Names
@@ -43,9 +43,9 @@ type ExistingRows interface {
 	Unknown(ctx context.Context, conn *pgx.Conn, info table.Info, hadLeader bool) (publish, skip bool, err error)
 }
 
-// Keeper owns the slot and the publication of one outbox. Its methods that change either require the
+// Controller owns the slot and the publication of one outbox. Its methods that change either require the
 // relay to be the leader, unless they take the advisory lock themselves.
-type Keeper struct {
+type Controller struct {
 	outbox       *table.Outbox
 	shared       *delivery.Shared
 	tableRemoved func() bool
@@ -102,9 +102,9 @@ type lastStream struct {
 	record   state.SlotRecord // used if walrelay_state is unavailable
 }
 
-// New returns a Keeper and registers its metrics. It opens no connection.
-func New(o Options) *Keeper {
-	k := &Keeper{
+// New returns a Controller and registers its metrics. It opens no connection.
+func New(o Options) *Controller {
+	k := &Controller{
 		outbox: o.Shared.Outbox, shared: o.Shared, log: o.Shared.Log, stateTable: state.For(o.Shared.Outbox),
 		tableRemoved: o.TableRemoved, existingRows: o.ExistingRows, mayPoll: o.MayPoll, gaps: newGapCounter(o.Registry),
 	}
@@ -120,47 +120,47 @@ func New(o Options) *Keeper {
 }
 
 // Process identifies this process in walrelay_state.
-func (k *Keeper) Process() state.Process { return k.shared.Leadership.Process() }
+func (k *Controller) Process() state.Process { return k.shared.Leadership.Process() }
 
 // StreamName identifies the stream that stored progress belongs to.
-func (k *Keeper) StreamName() string { return k.slots.Names.Stream() + k.stateTable.StreamSuffix() }
+func (k *Controller) StreamName() string { return k.slots.Names.Stream() + k.stateTable.StreamSuffix() }
 
 // Clock returns PostgreSQL's clock, which every check of the slot reads.
-func (k *Keeper) Clock() *postgres.Clock { return &k.clock }
+func (k *Controller) Clock() *postgres.Clock { return &k.clock }
 
 // Polled returns the record of the polled rows that the slot will replay.
-func (k *Keeper) Polled() *Polled { return &k.polled }
+func (k *Controller) Polled() *Polled { return &k.polled }
 
 // LastStatus returns the slot status that a streaming session read last. over is why the slot retains
 // too much WAL, or empty.
-func (k *Keeper) LastStatus() (status slot.Status, over string) {
+func (k *Controller) LastStatus() (status slot.Status, over string) {
 	status = *k.lastStatus.Load()
 	return status, k.slots.OverLimit(status)
 }
 
 // Streamed reports whether this process has streamed since the last call of ForgetStream.
-func (k *Keeper) Streamed() bool { return k.last.streamed }
+func (k *Controller) Streamed() bool { return k.last.streamed }
 
 // ForgetStream makes the next session accept a missing slot, as that of a new process would.
-func (k *Keeper) ForgetStream() { k.last.streamed = false }
+func (k *Controller) ForgetStream() { k.last.streamed = false }
 
-func (k *Keeper) shows() state.Shows {
+func (k *Controller) shows() state.Shows {
 	return state.TableShows(k.outbox.AfterPublish, k.shared.LeavingKeep(), k.deletedAt.Load() != 0)
 }
 
 // settles reports whether the table shows which of its rows are published, even if the slot is lost.
-func (k *Keeper) settles() bool { return k.shows() != state.ShowsNothing }
+func (k *Controller) settles() bool { return k.shows() != state.ShowsNothing }
 
 // AwaitWriters waits until the write transactions that are running have ended, and fails if that takes long.
-func (k *Keeper) AwaitWriters(ctx context.Context, conn *pgx.Conn) error {
+func (k *Controller) AwaitWriters(ctx context.Context, conn *pgx.Conn) error {
 	return k.slots.AwaitWriters(ctx, conn)
 }
 
 // SkipCost describes what skipping the slot's WAL does to the unpublished events.
-func (k *Keeper) SkipCost() string { return k.slots.SkipCost() }
+func (k *Controller) SkipCost() string { return k.slots.SkipCost() }
 
 // Inspect describes the table and verifies that the server can stream it.
-func (k *Keeper) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
+func (k *Controller) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
 	info, err := k.outbox.Inspect(ctx, conn)
 	if err != nil {
 		return info, err
@@ -182,7 +182,7 @@ func (k *Keeper) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error
 }
 
 // withSlot calls f with a new connection and the current state of the slot.
-func (k *Keeper) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slot.Status) error) error {
+func (k *Controller) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slot.Status) error) error {
 	return k.outbox.WithConn(ctx, func(sql *pgx.Conn, info table.Info) error {
 		status, err := k.slots.Status(ctx, sql)
 		if err != nil {
@@ -193,9 +193,9 @@ func (k *Keeper) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slo
 }
 
 // StorePolled implements batch.PolledRows.
-func (k *Keeper) StorePolled(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
+func (k *Controller) StorePolled(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
 	return k.polled.Store(ctx, conn, rows)
 }
 
 // PolledRowDeleted implements batch.PolledRows.
-func (k *Keeper) PolledRowDeleted() { k.ObserveDeletes(true) }
+func (k *Controller) PolledRowDeleted() { k.ObserveDeletes(true) }

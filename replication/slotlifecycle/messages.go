@@ -37,7 +37,7 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 		return o, nil
 	}
 
-	stored, err := s.keeper.stateTable.ReadMessages(ctx, s.sql, s.info)
+	stored, err := s.lifecycle.stateTable.ReadMessages(ctx, s.sql, s.info)
 	if err != nil {
 		return o, err
 	}
@@ -50,7 +50,7 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 		return o, nil
 	}
 
-	return o, s.keeper.stateTable.WriteMessages(ctx, s.sql, s.info, next)
+	return o, s.lifecycle.stateTable.WriteMessages(ctx, s.sql, s.info, next)
 }
 
 // refuseMessages makes outbox_emit fail until acceptMessages, because the next slot may be dropped again.
@@ -59,7 +59,7 @@ func (s *Start) refuseMessages(ctx context.Context) error {
 		return nil
 	}
 
-	stored, err := s.keeper.stateTable.ReadMessages(ctx, s.sql, s.info)
+	stored, err := s.lifecycle.stateTable.ReadMessages(ctx, s.sql, s.info)
 	if err != nil {
 		return err
 	}
@@ -68,11 +68,11 @@ func (s *Start) refuseMessages(ctx context.Context) error {
 	}
 
 	stored.Slot = ""
-	return s.keeper.stateTable.WriteMessages(ctx, s.sql, s.info, stored)
+	return s.lifecycle.stateTable.WriteMessages(ctx, s.sql, s.info, stored)
 }
 
 // checkNoMessages keeps the disk guard of a relay with other settings from dropping a slot with messages.
-func (k *Keeper) checkNoMessages(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+func (k *Controller) checkNoMessages(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	stored, err := k.stateTable.ReadMessages(ctx, conn, info)
 	if err != nil {
 		return err

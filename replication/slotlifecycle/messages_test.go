@@ -27,9 +27,9 @@ import (
 
 const slotName = "walrelay"
 
-// rig is a Keeper on a fake server that has walrelay_state.
+// rig is a Controller on a fake server that has walrelay_state.
 type rig struct {
-	*Keeper
+	*Controller
 	server *pgfake.Server
 	sql    *pgx.Conn
 	info   table.Info
@@ -79,7 +79,7 @@ func newRig(t *testing.T, prefix string) *rig {
 	target.Names = names
 	target.MessagePrefix = prefix
 	shared := &delivery.Shared{Outbox: &target, Log: log, Guarantee: delivery.AtLeastOnce{}, DeadLetters: delivery.NewDeadLetters(registry, log, nil, nil)}
-	r.Keeper = New(Options{Shared: shared, Names: names, ExistingRows: noRows{}, Registry: registry, MaxRetainedWAL: 1 << 20, MayPoll: prefix == ""})
+	r.Controller = New(Options{Shared: shared, Names: names, ExistingRows: noRows{}, Registry: registry, MaxRetainedWAL: 1 << 20, MayPoll: prefix == ""})
 
 	r.sql, err = postgres.Connect(t.Context(), target.Database, 0)
 	must(t, err)
@@ -97,11 +97,11 @@ func (r *rig) recordMessages(t *testing.T) {
 // A replica with the default settings can reach the disk guard without starting a session, for example
 // while it waits for Kafka during a rollout that enables messages.
 func TestDiskGuardKeepsASlotWithMessages(t *testing.T) {
-	guards := map[string]func(*Keeper, context.Context) error{
-		"fallback":         (*Keeper).Abandon,
-		"handover":         (*Keeper).Prepare,
-		"without the lock": (*Keeper).guardIfNoLeader,
-		"periodic":         func(k *Keeper, ctx context.Context) error { _, err := k.guard(ctx); return err },
+	guards := map[string]func(*Controller, context.Context) error{
+		"fallback":         (*Controller).Abandon,
+		"handover":         (*Controller).Prepare,
+		"without the lock": (*Controller).guardIfNoLeader,
+		"periodic":         func(k *Controller, ctx context.Context) error { _, err := k.guard(ctx); return err },
 	}
 	for name, guard := range guards {
 		for _, messages := range []bool{false, true} {
@@ -116,7 +116,7 @@ func TestDiskGuardKeepsASlotWithMessages(t *testing.T) {
 					r.server.Noise(2 << 20)
 					r.server.Flush()
 
-					err := guard(r.Keeper, t.Context())
+					err := guard(r.Controller, t.Context())
 					after, exists := r.server.Slot(slotName)
 					if kept := exists && after.ConfirmedFlushLSN == before.ConfirmedFlushLSN; kept != messages {
 						t.Errorf("the slot is kept: %t, want %t (error: %v)", kept, messages, err)

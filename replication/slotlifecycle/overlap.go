@@ -30,9 +30,9 @@ type Lookup interface {
 // afterwards. Their rows were published from the table and must be skipped, except those that the
 // application deleted before a poll saw them. It belongs to the goroutine that reads the stream.
 type Overlap struct {
-	keeper *Keeper
-	info   table.Info
-	lookup Lookup
+	lifecycle *Controller
+	info      table.Info
+	lookup    Lookup
 
 	covered   checkpoint.Covered // those transactions
 	snapshot  string             // the pg_snapshot that ended polling
@@ -55,21 +55,21 @@ func (o *Overlap) Free() { o.stored = nil }
 // call it.
 func (o *Overlap) Confirming(lsn pglogrepl.LSN) {
 	if lsn >= o.covered.Until {
-		o.keeper.polled.stop()
+		o.lifecycle.polled.stop()
 	}
 }
 
 // StopResending stops publishing polled rows a second time. Call it, from any goroutine, if such a row may
 // have needed a dead letter. None can be written for a settled row, so the session ends, and resending
 // the row would end every later session too.
-func (o *Overlap) StopResending() { o.keeper.polled.stopResending() }
+func (o *Overlap) StopResending() { o.lifecycle.polled.stopResending() }
 
 // WasPolled reports whether to skip a row of a covered transaction. If not, the application counts
 // as one that deletes rows, unless the row was inserted into a table that has been replaced.
 func (o *Overlap) WasPolled(ev *outbox.Event, row checkpoint.Row, at outbox.Position, txn *decoder.Begin, tableOID uint32) (bool, error) {
-	polled, err := o.check(o.keeper.shared.OrderKey(ev), row, at, txn)
+	polled, err := o.check(o.lifecycle.shared.OrderKey(ev), row, at, txn)
 	if !polled && err == nil && tableOID == o.info.TableOID {
-		o.keeper.ObserveDeletes(true)
+		o.lifecycle.ObserveDeletes(true)
 	}
 	return polled, err
 }
@@ -78,7 +78,7 @@ func (o *Overlap) WasPolled(ev *outbox.Event, row checkpoint.Row, at outbox.Posi
 // poll saw it, so it is published even at the risk of a duplicate. In at-least-once the later rows of
 // its key are then published again too, so that the key ends on its newest event.
 func (o *Overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn *decoder.Begin) (polled bool, err error) {
-	k := o.keeper
+	k := o.lifecycle
 	switch {
 	case k.polled.isResent(key, at):
 		return false, nil
@@ -120,15 +120,15 @@ func (o *Overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn 
 // commit. Each has its own bound: the one in memory exists in every mode but lacks the rows of other
 // processes, and the one in walrelay_state has those but is written only in some modes.
 func (o *Overlap) findPolled(row checkpoint.Row, commit pglogrepl.LSN) (found, complete bool, err error) {
-	found, complete = o.keeper.polled.find(row, commit, o.snapshot)
-	if found || !o.keeper.polled.stores(o.info) {
+	found, complete = o.lifecycle.polled.find(row, commit, o.snapshot)
+	if found || !o.lifecycle.polled.stores(o.info) {
 		return found, complete, nil
 	}
 
 	stored := o.stored
 	if stored == nil {
 		err = o.lookup.Query(func(ctx context.Context, conn *pgx.Conn) (err error) {
-			stored, err = o.keeper.stateTable.ReadPolled(ctx, conn, commit)
+			stored, err = o.lifecycle.stateTable.ReadPolled(ctx, conn, commit)
 			o.stored = stored
 			return err
 		})
@@ -153,7 +153,7 @@ func (o *Overlap) reportGap(from pglogrepl.LSN) error {
 	}
 
 	return o.lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
-		err := o.keeper.stateTable.WriteGap(ctx, conn, o.info, o.keeper.reportGap(g))
+		err := o.lifecycle.stateTable.WriteGap(ctx, conn, o.info, o.lifecycle.reportGap(g))
 		if errors.Is(err, state.ErrLocked) {
 			return nil
 		}

@@ -28,7 +28,7 @@ func TestAbsentRowIsPublishedIfRowsAreDeleted(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRig(t, "")
 			r.ObserveDeletes(deletes)
-			o := &Overlap{keeper: r.Keeper, info: r.info, lookup: emptyTable{r.sql}}
+			o := &Overlap{lifecycle: r.Controller, info: r.info, lookup: emptyTable{r.sql}}
 			txn := &decoder.Begin{FinalLSN: 100, CommitTime: time.Now().Add(-2 * cleanupAge)}
 			skipped, err := o.check([]byte("key"), checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}, outbox.Position{LSN: 100}, txn)
 			must(t, err)

@@ -2,8 +2,8 @@ package slotlifecycle
 
 import "walrelay/postgres/state"
 
-// Facts is everything that the start of a stream depends on.
-type Facts struct {
+// Inputs is everything that the start of a stream depends on.
+type Inputs struct {
 	// Settings.
 	Keep      bool // RELAY_AFTER_PUBLISH=keep: the table does not show which rows were streamed
 	MayPoll   bool // RELAY_MODE=auto
@@ -34,7 +34,7 @@ type Facts struct {
 }
 
 // WithState returns f with the contents of walrelay_state.
-func (f Facts) WithState(s state.State, record state.SlotRecord, gap state.Gap) Facts {
+func (f Inputs) WithState(s state.State, record state.SlotRecord, gap state.Gap) Inputs {
 	f.Phase = s.Phase
 	f.Moved = s.Moved
 	f.Replaced = s.Replaced
@@ -91,7 +91,7 @@ const (
 )
 
 // Plan decides how a session starts. It returns Ask only if f.Answer is NotAsked.
-func Plan(f Facts) Action {
+func Plan(f Inputs) Action {
 	a := planStart(f)
 	switch {
 	case f.LeavingKeep && f.Unrecovered: // marking would hide the missed rows
@@ -113,7 +113,7 @@ func (a Action) KeepRefusal(t state.Table) error {
 	return nil
 }
 
-func planStart(f Facts) Action {
+func planStart(f Inputs) Action {
 	switch {
 	case !f.Slot && f.Streamed:
 		return Action{Step: Refuse}
@@ -134,7 +134,7 @@ var (
 )
 
 // depending returns the action for the answer to q, or asks q.
-func (f Facts) depending(q Question, yes, no Action) Action {
+func (f Inputs) depending(q Question, yes, no Action) Action {
 	switch f.Answer {
 	case Yes:
 		return yes
@@ -144,7 +144,7 @@ func (f Facts) depending(q Question, yes, no Action) Action {
 	return Action{Step: Ask, Question: q}
 }
 
-func planWithoutState(f Facts) Action {
+func planWithoutState(f Inputs) Action {
 	create := Action{Step: CreateSlot}
 	switch {
 	case f.Slot:
@@ -157,7 +157,7 @@ func planWithoutState(f Facts) Action {
 
 // planSettling is for RELAY_AFTER_PUBLISH=mark and delete, with which polling can publish whatever
 // the slot lacks. The stored phase tells whether it lacks anything.
-func planSettling(f Facts) Action {
+func planSettling(f Inputs) Action {
 	switch {
 	case f.UnfinishedSnapshot: // it began with keep; its remaining rows are pending, and older than those in the slot
 		return Action{Step: CancelSnapshot, Store: state.Polling}
@@ -185,7 +185,7 @@ func planSettling(f Facts) Action {
 	return Action{Step: PollFirst}
 }
 
-func planSettlingWithoutSlot(f Facts) Action {
+func planSettlingWithoutSlot(f Inputs) Action {
 	gone := f.Phase != state.Unknown && f.Phase != state.Polling
 	switch {
 	case f.MayPoll:
@@ -200,7 +200,7 @@ func planSettlingWithoutSlot(f Facts) Action {
 // planKeepWithSlot and planKeepWithoutSlot are for RELAY_AFTER_PUBLISH=keep. Streamed rows are not
 // marked, so without a slot the operator must decide which rows to publish. Rows that are published
 // from the table are marked if it has published_at; otherwise see snapshot.go.
-func planKeepWithSlot(f Facts) Action {
+func planKeepWithSlot(f Inputs) Action {
 	switch {
 	case f.Phase == state.Copying, f.Phase == state.Polling && f.Prepared:
 		return copyAndStore
@@ -218,7 +218,7 @@ func planKeepWithSlot(f Facts) Action {
 	return Action{Step: Stream}
 }
 
-func planKeepWithoutSlot(f Facts) Action {
+func planKeepWithoutSlot(f Inputs) Action {
 	create := Action{Step: CreateSlot}
 	publish := pollAndStore
 	if !f.HasPublishedAt {

@@ -111,13 +111,13 @@ func TestPlan(t *testing.T) {
 		{when: keepNoSlot + "streaming !publishedAt", question: PublishUnmarked, want: snapshot, ifNo: create},
 	}
 
-	var f Facts
+	var f Inputs
 	flags := map[string]*bool{
 		"keep": &f.Keep, "mayPoll": &f.MayPoll, "temporary": &f.Temporary, "slot": &f.Slot, "publication": &f.Publication, "publishedAt": &f.HasPublishedAt,
 		"state": &f.HasState, "moved": &f.Moved, "replaced": &f.Replaced, "gap": &f.Gap, "lost": &f.SlotWasLost, "snapshot": &f.UnfinishedSnapshot,
 		"streamed": &f.Streamed, "prepared": &f.Prepared,
 	}
-	if fields := reflect.TypeFor[Facts]().NumField(); fields != len(flags)+4 { // Phase, Answer and those of checkLeavingKeep
+	if fields := reflect.TypeFor[Inputs]().NumField(); fields != len(flags)+4 { // Phase, Answer and those of checkLeavingKeep
 		t.Fatalf("Facts has %d fields: add the new ones to this test", fields)
 	}
 
@@ -166,7 +166,7 @@ func TestPlan(t *testing.T) {
 }
 
 // checkLeavingKeep varies facts for which the ordinary action is known. Only an unbroken stream may leave keep.
-func checkLeavingKeep(t *testing.T, f Facts, ordinary Action) {
+func checkLeavingKeep(t *testing.T, f Inputs, ordinary Action) {
 	intact := Action{Step: KeepFirst}
 	if ordinary.Step == Stream {
 		intact = ordinary

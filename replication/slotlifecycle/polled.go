@@ -196,7 +196,7 @@ func (a polledAcker) Acked(token uint64, err error) {
 
 // Listed remembers the rows of an exactly-once checkpoint record as published. A polling session
 // overwrites that record, but a later stream must still skip them.
-func (p *Polled) Listed(record checkpoint.Saved) {
+func (p *Polled) Listed(record checkpoint.Record) {
 	for _, r := range slices.Concat(record.Ahead, record.Unsettled) {
 		p.add(r.Row)
 	}

@@ -57,7 +57,7 @@ func (p *Polled) claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, fro
 // If the claim is locked, the stream starts without it, and the next session begins a new delivery.Term.
 func (s *Start) ClaimLead(ctx context.Context) error {
 	err := s.shared.Claim(ctx, s.sql, s.info.TableOID, func(last state.LastLeader) pglogrepl.LSN {
-		s.keeper.polled.succeed(last)
+		s.lifecycle.polled.succeed(last)
 		return last.StoredFrom
 	})
 	if postgres.IsLockTimeout(err) {
@@ -110,7 +110,7 @@ func (p *Polled) unstored(published []checkpoint.Pending) (rows []checkpoint.Row
 	defer p.mu.Unlock()
 
 	for _, r := range published {
-		if p.stored != nil && !r.Parked && !p.stored[r.Row] {
+		if p.stored != nil && !r.DeadLettered && !p.stored[r.Row] {
 			rows = append(rows, r.Row)
 		}
 	}
@@ -134,9 +134,9 @@ func (p *Polled) markStored(rows []checkpoint.Row) (full bool) {
 // StoreStreamed adds streamed rows to the stored record, before the relay deletes them ahead of its stored progress. If it polled
 // next, the slot would replay them like polled rows. A full record omits them, which can only cause duplicates.
 func (w *Watcher) StoreStreamed(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Row) error {
-	if len(rows) == 0 || !w.keeper.polled.stores(w.info) {
+	if len(rows) == 0 || !w.lifecycle.polled.stores(w.info) {
 		return nil
 	}
-	_, err := w.keeper.stateTable.AddPolled(ctx, conn, w.info.TableOID, rows, w.record.Confirmed)
+	_, err := w.lifecycle.stateTable.AddPolled(ctx, conn, w.info.TableOID, rows, w.record.Confirmed)
 	return err
 }

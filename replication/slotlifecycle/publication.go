@@ -32,7 +32,7 @@ func publicationGap(r state.SlotRecord, status slot.Status) state.Gap {
 // comparePublication compares the publication with the version in r. If it was recreated, or
 // changed and changed back, it may have omitted inserts, so comparePublication records and returns
 // a WAL gap. Otherwise the gap is zero. It updates r to the current version.
-func (k *Keeper) comparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status,
+func (k *Controller) comparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status,
 	r *state.SlotRecord) (opened state.Gap, err error) {
 	interrupted, err := k.slots.Interrupted(ctx, conn, status, r.Publication)
 	if err != nil {
@@ -69,7 +69,7 @@ func (k *Keeper) comparePublication(ctx context.Context, conn *pgx.Conn, info ta
 
 // warnOfStaleDefinition logs if the walsender may go on with the old version of the publication. The relay cannot
 // see whether it does. A new walsender is safe once it starts after the transactions that were open during the change.
-func (k *Keeper) warnOfStaleDefinition(info table.Info, status slot.Status, old state.PublicationVersion) {
+func (k *Controller) warnOfStaleDefinition(info table.Info, status slot.Status, old state.PublicationVersion) {
 	if old.Name == "" || !status.Version.RedefinedSince(old) || !pgbugs.StalePublication.Affects(info.Version) {
 		return
 	}
@@ -82,7 +82,7 @@ func (k *Keeper) warnOfStaleDefinition(info table.Info, status slot.Status, old 
 
 // warnIfUnverified handles a slot for which no version of the publication is recorded. It reports
 // no gap, because Status.RecentlyPublished is also true for many intact publications.
-func (k *Keeper) warnIfUnverified(status slot.Status) {
+func (k *Controller) warnIfUnverified(status slot.Status) {
 	if status.RecentlyPublished {
 		k.log.Warn("unverified WAL range: the publication may have changed after the slot's position; if it excluded the table, the stream lacks events",
 			"publication", status.Version.Name, "from_lsn", status.ConfirmedFlush.String(), "to_lsn", status.Current.String(),
@@ -92,7 +92,7 @@ func (k *Keeper) warnIfUnverified(status slot.Status) {
 
 // preparePublication creates and validates the publication. Before the first slot is created, it
 // also records the version, so that an interruption before the first stream is detected.
-func (k *Keeper) preparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
+func (k *Controller) preparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
 	err := k.slots.EnsurePublication(ctx, conn, status, info)
 	if err != nil {
 		return err
@@ -111,7 +111,7 @@ func (k *Keeper) preparePublication(ctx context.Context, conn *pgx.Conn, info ta
 }
 
 // recordPublication makes the current version of the publication the one to compare with.
-func (k *Keeper) recordPublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
+func (k *Controller) recordPublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
 	p := r.Publication
 	p.Version = status.Version
 
@@ -144,23 +144,23 @@ func (s *Start) adoptPublication(ctx context.Context) error {
 		return nil
 	}
 
-	status, err := s.keeper.slots.Status(ctx, s.sql)
+	status, err := s.lifecycle.slots.Status(ctx, s.sql)
 	if err != nil {
 		return err
 	}
 
-	if err := s.keeper.slots.CheckPublication(ctx, s.sql, status, s.info); err != nil {
+	if err := s.lifecycle.slots.CheckPublication(ctx, s.sql, status, s.info); err != nil {
 		return err
 	}
 
 	if old.Name == "" {
-		s.keeper.warnIfUnverified(status)
+		s.lifecycle.warnIfUnverified(status)
 	}
 
 	changed := s.gap.Open && old.Name != "" && status.Version.RedefinedSince(old)
 	if changed {
 		s.gap.From = min(s.gap.From, s.record.Verified)
-		s.keeper.warnOfStaleDefinition(s.info, status, old)
+		s.lifecycle.warnOfStaleDefinition(s.info, status, old)
 	}
 	if changed || s.gap.Open && s.gap.Cause == state.CausePublication {
 		if err := s.extendGapPastWriters(ctx); err != nil {
@@ -168,14 +168,14 @@ func (s *Start) adoptPublication(ctx context.Context) error {
 		}
 	}
 
-	return s.keeper.recordPublication(ctx, s.sql, s.info, status, &s.record)
+	return s.lifecycle.recordPublication(ctx, s.sql, s.info, status, &s.record)
 }
 
 // extendGapPastWriters waits for the running write transactions and extends the gap past their
 // commits. ALTER PUBLICATION does not wait for them, so they may hold rows that the stream omits.
 func (s *Start) extendGapPastWriters(ctx context.Context) error {
 	s.log.Info("the publication has changed: waiting for running write transactions before streaming")
-	if err := s.keeper.slots.AwaitWriters(ctx, s.sql); err != nil {
+	if err := s.lifecycle.slots.AwaitWriters(ctx, s.sql); err != nil {
 		return err
 	}
 
@@ -185,11 +185,11 @@ func (s *Start) extendGapPastWriters(ctx context.Context) error {
 	}
 
 	s.gap.To = max(s.gap.To, end)
-	return s.keeper.stateTable.WriteGap(ctx, s.sql, s.info, s.gap)
+	return s.lifecycle.stateTable.WriteGap(ctx, s.sql, s.info, s.gap)
 }
 
 // reportUnlogged logs each unlogged partition once.
-func (k *Keeper) reportUnlogged(partitions []string) {
+func (k *Controller) reportUnlogged(partitions []string) {
 	reported := k.warnedUnlogged.Swap(&partitions)
 	for _, name := range partitions {
 		if reported == nil || !slices.Contains(*reported, name) {

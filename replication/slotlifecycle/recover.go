@@ -80,7 +80,7 @@ func (r Recovery) Run(ctx context.Context) (listed int64, err error) {
 	// A recovery publishes nothing, so the guarantee does not matter.
 	shared := &delivery.Shared{Outbox: &o, Log: r.Slots.Log, Guarantee: delivery.AtLeastOnce{}}
 	k := New(Options{Shared: shared, Names: r.Slots.Names, Registry: prometheus.NewRegistry(), Failover: r.Slots.Failover})
-	rec := &recovery{Recovery: r, start: &Start{keeper: k, outbox: k.outbox, shared: k.shared, log: k.log}}
+	rec := &recovery{Recovery: r, start: &Start{lifecycle: k, outbox: k.outbox, shared: k.shared, log: k.log}}
 	rec.start.sql, err = postgres.Connect(ctx, o.Database, 0)
 	if err != nil {
 		return 0, err
@@ -137,7 +137,7 @@ func (rec *recovery) run(ctx context.Context) (listed int64, err error) {
 // checkApplies refuses a table that needs no recovery, or on which none is possible.
 func (rec *recovery) checkApplies(ctx context.Context) error {
 	s := rec.start
-	t := rec.start.keeper.stateTable
+	t := rec.start.lifecycle.stateTable
 	stored, why, err := t.ReadState(ctx, s.sql, s.info)
 	if err != nil {
 		return err
@@ -204,12 +204,12 @@ func (rec *recovery) acquire(ctx context.Context) (*leader.Lock, error) {
 			return lock, nil
 		}
 
-		status, err := s.keeper.slots.Find(ctx, s.sql)
+		status, err := s.lifecycle.slots.Find(ctx, s.sql)
 		if err != nil {
 			return nil, err
 		}
 
-		record, gap, err := s.keeper.stateTable.ReadSlot(ctx, s.sql)
+		record, gap, err := s.lifecycle.stateTable.ReadSlot(ctx, s.sql)
 		if err != nil {
 			return nil, err
 		}
@@ -231,7 +231,7 @@ func (rec *recovery) acquire(ctx context.Context) (*leader.Lock, error) {
 // secureSlot is step 1.
 func (rec *recovery) secureSlot(ctx context.Context) (err error) {
 	s := rec.start
-	s.repl, err = s.keeper.connectReplication(ctx)
+	s.repl, err = s.lifecycle.connectReplication(ctx)
 	if err != nil {
 		return err
 	}
@@ -266,7 +266,7 @@ func (rec *recovery) secureSlot(ctx context.Context) (err error) {
 		s.record.Horizon.XID = 0
 	}
 
-	_, err = s.keeper.stateTable.WriteSlot(ctx, s.sql, s.info, s.record)
+	_, err = s.lifecycle.stateTable.WriteSlot(ctx, s.sql, s.info, s.record)
 	return err
 }
 
@@ -274,7 +274,7 @@ func (rec *recovery) secureSlot(ctx context.Context) (err error) {
 type recovered struct {
 	state state.State
 	Decision
-	held slot.HeldRows // read only if rows are skipped
+	held slot.SlotRows // read only if rows are skipped
 }
 
 // each yields the ids of the rows to publish.
@@ -303,7 +303,7 @@ func (r recovered) each(yield func(id string) error) error {
 // examine is step 2.
 func (rec *recovery) examine(ctx context.Context) (r recovered, err error) {
 	s := rec.start
-	if err := s.keeper.slots.AwaitWriters(ctx, s.sql); err != nil {
+	if err := s.lifecycle.slots.AwaitWriters(ctx, s.sql); err != nil {
 		return r, err
 	}
 	if err := rec.compare(ctx, &r); err != nil {
@@ -319,7 +319,7 @@ func (rec *recovery) examine(ctx context.Context) (r recovered, err error) {
 	}
 
 	// The stream skips every row of S, so the rows that the slot still holds must be listed in any case.
-	r.held, err = s.keeper.slots.HeldRows(ctx, s.sql, s.info, r.state.Until)
+	r.held, err = s.lifecycle.slots.SlotRows(ctx, s.sql, s.info, r.state.Until)
 	return r, err
 }
 
@@ -359,7 +359,7 @@ func takeSnapshot(ctx context.Context, conn *pgx.Conn, s *state.State) error {
 // store is step 3. The caller has begun a transaction on the connection of the lock.
 func (rec *recovery) store(ctx context.Context, r recovered) (listed int64, err error) {
 	s := rec.start
-	t := rec.start.keeper.stateTable
+	t := rec.start.lifecycle.stateTable
 	list, err := t.NewSnapshotList(ctx, rec.lock, s.info)
 	if err != nil {
 		return 0, err

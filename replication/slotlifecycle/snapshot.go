@@ -20,14 +20,14 @@ func (s *Start) takeSnapshot(ctx context.Context, status slot.Status) error {
 		}
 	}
 
-	if err := s.keeper.slots.AwaitWriters(ctx, s.sql); err != nil {
+	if err := s.lifecycle.slots.AwaitWriters(ctx, s.sql); err != nil {
 		return err
 	}
 
 	s.onSnapshot()
 	s.log.Info("listing the rows of the initial snapshot", "table", s.outbox.Table.String())
 
-	stored, err := s.keeper.stateTable.TakeSnapshot(ctx, s.repl, s.info)
+	stored, err := s.lifecycle.stateTable.TakeSnapshot(ctx, s.repl, s.info)
 	if err == nil {
 		s.stored = stored.Replacing(s.stored)
 	}
@@ -37,22 +37,22 @@ func (s *Start) takeSnapshot(ctx context.Context, status slot.Status) error {
 
 // createSlotForSnapshot first records the slot's purpose, for resumesSnapshot.
 func (s *Start) createSlotForSnapshot(ctx context.Context, status slot.Status) error {
-	if err := s.keeper.preparePublication(ctx, s.sql, s.info, status, &s.record); err != nil {
+	if err := s.lifecycle.preparePublication(ctx, s.sql, s.info, status, &s.record); err != nil {
 		return err
 	}
-	if err := s.keeper.stateTable.RequestSnapshot(ctx, s.sql, s.info, s.outbox.Names.Slot()); err != nil {
+	if err := s.lifecycle.stateTable.RequestSnapshot(ctx, s.sql, s.info, s.outbox.Names.Slot()); err != nil {
 		return err
 	}
-	return s.keeper.createSlot(ctx, s.sql, s.repl, s.info, nil)
+	return s.lifecycle.createSlot(ctx, s.sql, s.repl, s.info, nil)
 }
 
 // resumesSnapshot reports whether a first start that finds a slot takes an initial snapshot. It does so
 // only if an interrupted takeSnapshot left that slot. Any other slot is assumed to come from a previous
 // reader, such as Debezium, that has published the existing rows.
 func (s *Start) resumesSnapshot(ctx context.Context) (bool, error) {
-	snapshot, err := s.keeper.stateTable.SnapshotRequested(ctx, s.sql, s.outbox.Names.Slot())
+	snapshot, err := s.lifecycle.stateTable.SnapshotRequested(ctx, s.sql, s.outbox.Names.Slot())
 	if snapshot {
-		snapshot, _, err = s.keeper.existingRows.Unknown(ctx, s.sql, s.info, false) // RELAY_EXISTING_ROWS may have changed since
+		snapshot, _, err = s.lifecycle.existingRows.Unknown(ctx, s.sql, s.info, false) // RELAY_EXISTING_ROWS may have changed since
 	}
 	if err == nil && !snapshot {
 		s.log.Info("the slot already exists: rows before its position are not published", "slot", s.outbox.Names.Slot())
@@ -64,7 +64,7 @@ func (s *Start) resumesSnapshot(ctx context.Context) (bool, error) {
 // must already be Polling.
 func (s *Start) cancelSnapshot(ctx context.Context) error {
 	s.log.Warn("RELAY_AFTER_PUBLISH changed during the initial snapshot: publishing all pending rows, including any that the snapshot has already published")
-	if err := s.keeper.stateTable.CancelSnapshot(ctx, s.sql); err != nil {
+	if err := s.lifecycle.stateTable.CancelSnapshot(ctx, s.sql); err != nil {
 		return err
 	}
 	return ErrNeedsPolling
@@ -72,10 +72,10 @@ func (s *Start) cancelSnapshot(ctx context.Context) error {
 
 // NextSnapshotChunk returns the next rows of the initial snapshot, or nil if none remain.
 func (s *Start) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, error) {
-	if s.keeper.settles() || !s.shared.HasState() { // with mark and delete, polling publishes the existing rows
+	if s.lifecycle.settles() || !s.shared.HasState() { // with mark and delete, polling publishes the existing rows
 		return nil, nil
 	}
-	return s.keeper.stateTable.NextSnapshotChunk(ctx, s.sql, s.info)
+	return s.lifecycle.stateTable.NextSnapshotChunk(ctx, s.sql, s.info)
 }
 
 // RemoveFromSnapshot removes published rows from the initial snapshot's remaining ids. The previous

@@ -34,10 +34,10 @@ type Leader struct {
 // Start is the slot of a session until that streams. The session calls Adopt, then PendingRows and
 // Copied if Origin.Copying is set, then Complete and StartReplication.
 type Start struct {
-	keeper *Keeper
-	outbox *table.Outbox
-	shared *delivery.Shared
-	log    *slog.Logger
+	lifecycle *Controller
+	outbox    *table.Outbox
+	shared    *delivery.Shared
+	log       *slog.Logger
 
 	sql        *pgx.Conn
 	repl       *pgconn.PgConn
@@ -56,8 +56,8 @@ type Start struct {
 
 // Start validates or creates the publication and the slot. It must follow delivery.Shared.Admit. It
 // returns ErrNeedsPolling or a *postgres.ModeError if the session cannot stream.
-func (k *Keeper) Start(ctx context.Context, l Leader) (*Start, error) {
-	start := &Start{keeper: k, outbox: k.outbox, shared: k.shared, log: k.log, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot}
+func (k *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
+	start := &Start{lifecycle: k, outbox: k.outbox, shared: k.shared, log: k.log, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot}
 	k.polled.setGeneration(l.Info)
 
 	status, err := start.examine(ctx)
@@ -66,7 +66,7 @@ func (k *Keeper) Start(ctx context.Context, l Leader) (*Start, error) {
 	}
 
 	k.crashes.observeSlot(status, l.Info)
-	f := start.facts(status)
+	f := start.inputs(status)
 	action := Plan(f)
 	if err := action.KeepRefusal(k.stateTable); err != nil {
 		return nil, err
@@ -98,7 +98,7 @@ func (k *Keeper) Start(ctx context.Context, l Leader) (*Start, error) {
 // examine reads the state and the slot, and reports a gap. If a slot exists afterwards, it belongs to
 // this outbox and can be streamed from.
 func (s *Start) examine(ctx context.Context) (slot.Status, error) {
-	k := s.keeper
+	k := s.lifecycle
 	status, err := k.slots.Find(ctx, s.sql)
 	if err != nil {
 		return status, err
@@ -143,21 +143,21 @@ func (s *Start) examine(ctx context.Context) (slot.Status, error) {
 
 // checkSlot verifies an existing slot and its publication.
 func (s *Start) checkSlot(ctx context.Context, status slot.Status) error {
-	if err := s.keeper.slots.CheckSlot(ctx, s.sql, status, s.info.Database); err != nil {
+	if err := s.lifecycle.slots.CheckSlot(ctx, s.sql, status, s.info.Database); err != nil {
 		return err
 	}
-	if err := s.keeper.slots.CheckPublication(ctx, s.sql, status, s.info); err != nil {
+	if err := s.lifecycle.slots.CheckPublication(ctx, s.sql, status, s.info); err != nil {
 		return err
 	}
 	if err := s.warnIfShared(ctx); err != nil {
 		return err
 	}
-	return s.keeper.checkLimit(status)
+	return s.lifecycle.checkLimit(status)
 }
 
-func (s *Start) facts(status slot.Status) Facts {
-	k := s.keeper
-	return Facts{
+func (s *Start) inputs(status slot.Status) Inputs {
+	k := s.lifecycle
+	return Inputs{
 		Keep: !k.settles(), MayPoll: k.mayPoll, Temporary: s.shared.Temporary, LeavingKeep: s.shared.LeavingKeep(),
 		Slot: status.Slot, Publication: status.Publication, HasPublishedAt: s.info.HasPublishedAt, HasState: s.shared.HasState(),
 		Streamed: k.last.streamed, Prepared: k.setup.prepared != 0 && status.ConfirmedFlush == k.setup.prepared,
@@ -167,7 +167,7 @@ func (s *Start) facts(status slot.Status) Facts {
 // ask finds out what Plan cannot decide from the stored state. The questions about existing rows also apply
 // RELAY_EXISTING_ROWS, which can mark those rows or decide to skip them.
 func (s *Start) ask(ctx context.Context, q Question, status slot.Status) (yes bool, err error) {
-	k := s.keeper
+	k := s.lifecycle
 	switch q {
 	case ApplyExistingRows:
 		if err := postgres.Ping(ctx, s.repl); err != nil { // a former leader must not skip its successor's rows
@@ -232,12 +232,12 @@ func (s *Start) writeState(ctx context.Context, next state.State) error {
 				return err
 			}
 		}
-		if err := s.keeper.recordFirstSlot(ctx, s.sql, s.info, s.record); err != nil {
+		if err := s.lifecycle.recordFirstSlot(ctx, s.sql, s.info, s.record); err != nil {
 			return err
 		}
 	}
 
-	if err := s.keeper.stateTable.WriteState(ctx, s.repl, s.info, next); err != nil {
+	if err := s.lifecycle.stateTable.WriteState(ctx, s.repl, s.info, next); err != nil {
 		return err
 	}
 
@@ -258,7 +258,7 @@ func (s *Start) slotGoneError() error {
 }
 
 // warnStateless logs once what the relay cannot do without walrelay_state.
-func (k *Keeper) warnStateless(why string) {
+func (k *Controller) warnStateless(why string) {
 	if k.warnedStateless {
 		return
 	}
@@ -274,11 +274,11 @@ func (k *Keeper) warnStateless(why string) {
 
 // warnIfShared logs, at the first start, if an existing slot may also serve other outboxes.
 func (s *Start) warnIfShared(ctx context.Context) error {
-	if s.stored.Phase != state.Unknown || s.keeper.last.streamed {
+	if s.stored.Phase != state.Unknown || s.lifecycle.last.streamed {
 		return nil
 	}
 
-	warning, err := s.keeper.slots.CheckShared(ctx, s.sql)
+	warning, err := s.lifecycle.slots.CheckShared(ctx, s.sql)
 	if warning != "" {
 		s.log.Warn(warning, "remedy", slot.SharedAdvice)
 	}

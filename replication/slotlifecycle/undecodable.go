@@ -30,16 +30,16 @@ func (u *Undecodable) Unwrap() error {
 }
 
 // Skip lets the next session advance the slot past u. All earlier events must be published and settled.
-func (k *Keeper) Skip(u *Undecodable) { k.undecodable = u }
+func (k *Controller) Skip(u *Undecodable) { k.undecodable = u }
 
 // PublicationStart returns an LSN from which the publication is known to include the table, or 0. Only
 // a relay that may poll is allowed to skip the WAL before it.
-func (k *Keeper) PublicationStart() (at pglogrepl.LSN, maySkip bool) {
+func (k *Controller) PublicationStart() (at pglogrepl.LSN, maySkip bool) {
 	return k.setup.publishedAt, k.mayPoll
 }
 
 // observePublication tracks the first LSN at which the publication was seen to include the table.
-func (k *Keeper) observePublication(status slot.Status) {
+func (k *Controller) observePublication(status slot.Status) {
 	if !status.Publishes() {
 		k.setup.publishedAt = 0
 	} else if k.setup.publishedAt <= status.ConfirmedFlush || k.setup.publishedAt > status.Current {
@@ -50,16 +50,16 @@ func (k *Keeper) observePublication(status slot.Status) {
 // skipUndecodable advances the slot past the range at which the previous session failed, if the
 // table can supply its events.
 func (s *Start) skipUndecodable(ctx context.Context, status slot.Status) error {
-	u := s.keeper.undecodable
-	s.keeper.undecodable = nil
+	u := s.lifecycle.undecodable
+	s.lifecycle.undecodable = nil
 	if u == nil || status.ConfirmedFlush >= u.Gap.To {
 		return nil
 	}
 
-	if err := s.keeper.recallDeletes(ctx, s.sql); err != nil {
+	if err := s.lifecycle.recallDeletes(ctx, s.sql); err != nil {
 		return err
 	}
-	if s.keeper.WALOnly() {
+	if s.lifecycle.WALOnly() {
 		return nil // this session fails at the same WAL, and leaves the decision to an operator
 	}
 
@@ -71,14 +71,14 @@ func (s *Start) skipUndecodable(ctx context.Context, status slot.Status) error {
 		return nil
 	}
 
-	s.gap, err = s.keeper.openGap(ctx, s.sql, s.info, u.Gap)
+	s.gap, err = s.lifecycle.openGap(ctx, s.sql, s.info, u.Gap)
 	if err != nil {
 		return err
 	}
 
 	return slot.Apply(ctx, s.sql, s.log, slot.Change{
 		Slot:      s.outbox.Names.Slot(),
-		Owner:     s.keeper.slots.Owner(),
+		Owner:     s.lifecycle.slots.Owner(),
 		AdvanceTo: u.Gap.To,
 		Reason:    u.Err.Error(),
 		Grace:     walsenderGrace,

@@ -17,10 +17,10 @@ import (
 
 // Watcher checks the slot of a running stream and keeps its record. One goroutine uses it at a time.
 type Watcher struct {
-	keeper *Keeper
-	info   table.Info
-	record state.SlotRecord
-	warned time.Time // when Record last reported a lock
+	lifecycle *Controller
+	info      table.Info
+	record    state.SlotRecord
+	warned    time.Time // when Record last reported a lock
 
 	// With RELAY_AFTER_PUBLISH=keep, these advance record.Horizon.
 	gap    state.Gap          // the last one when the session started
@@ -35,7 +35,7 @@ func (w *Watcher) Limit() pglogrepl.LSN { return w.record.Limit }
 // Record stores that the slot may advance to lsn. If the record is locked, it only warns and leaves
 // Limit unchanged: publishing continues, but the slot does not advance.
 func (w *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) (err error) {
-	k := w.keeper
+	k := w.lifecycle
 	r := w.record
 	r.Slot = k.outbox.Names.Slot()
 	r.Confirmed = max(lsn, r.Confirmed)
@@ -75,16 +75,16 @@ func (w *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN)
 
 // Status reads the state of the slot and the publication.
 func (w *Watcher) Status(ctx context.Context, conn *pgx.Conn) (status slot.Status, err error) {
-	if !w.keeper.settles() && w.keeper.shared.HasState() {
+	if !w.lifecycle.settles() && w.lifecycle.shared.HasState() {
 		w.sample, err = state.ReadTransactions(ctx, conn)
 		if err != nil {
 			return status, err
 		}
 	}
 
-	status, err = w.keeper.slots.Status(ctx, conn)
+	status, err = w.lifecycle.slots.Status(ctx, conn)
 	if err == nil {
-		w.keeper.lastStatus.Store(&status)
+		w.lifecycle.lastStatus.Store(&status)
 	}
 	return status, err
 }
@@ -92,7 +92,7 @@ func (w *Watcher) Status(ctx context.Context, conn *pgx.Conn) (status slot.Statu
 // CheckPublication returns an error, and reports the gap, if the stream may have omitted rows since the
 // last check. If it may still be omitting them, CheckPublication first calls distrust.
 func (w *Watcher) CheckPublication(ctx context.Context, conn *pgx.Conn, status slot.Status, distrust func()) error {
-	k := w.keeper
+	k := w.lifecycle
 	k.reportUnlogged(status.UnloggedPartitions)
 
 	if err := k.slots.CheckPublication(ctx, conn, status, w.info); err != nil {
@@ -118,10 +118,10 @@ func (w *Watcher) CheckPublication(ctx context.Context, conn *pgx.Conn, status s
 // CheckRetention is the disk guard of a stream that has settled all rows before an LSN. If the stream has
 // caught up, it reports the transaction that retains the WAL, once each time the limit is crossed.
 func (w *Watcher) CheckRetention(ctx context.Context, conn *pgx.Conn, status slot.Status, settled pglogrepl.LSN) error {
-	k := w.keeper
+	k := w.lifecycle
 	k.settledLSN.Store(uint64(min(status.Current, max(w.record.Confirmed, settled)))) // the stream may have advanced since status was read
 
-	if k.judge(status).retention == warnOfWriter && !k.warnedRetention.Load() {
+	if k.decide(status).retention == warnOfWriter && !k.warnedRetention.Load() {
 		k.warnedRetention.Store(true)
 		cause, remedy := slot.ExplainRetention(ctx, conn)
 		k.log.Warn("the database's disk is at risk: "+k.slots.OverLimit(status), "wal_status", status.WALStatus, "reason", cause, "remedy", remedy)
@@ -141,5 +141,5 @@ func (w *Watcher) CheckRetention(ctx context.Context, conn *pgx.Conn, status slo
 
 // End records that the stream has ended, with all rows before an LSN settled.
 func (w *Watcher) End(settled pglogrepl.LSN) {
-	w.keeper.last = lastStream{streamed: true, settled: settled, record: w.record}
+	w.lifecycle.last = lastStream{streamed: true, settled: settled, record: w.record}
 }

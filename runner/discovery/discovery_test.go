@@ -49,7 +49,7 @@ func TestLeftovers(t *testing.T) {
 		publications []publication
 		recorded     string // the schema of the recorded owner
 		exists       bool
-		want         verdict
+		want         decision
 	}{
 		"dropped":                      {slotA, empty, "t_a", false, dropped},
 		"dropped with its publication": {slotA, nil, "t_a", false, dropped},
@@ -74,7 +74,7 @@ func TestLeftovers(t *testing.T) {
 			}
 
 			c.leftovers = c.findLeftovers()
-			if len(c.leftovers) != 1 || c.leftovers[0].verdict != test.want {
+			if len(c.leftovers) != 1 || c.leftovers[0].decision != test.want {
 				t.Fatalf("got %+v, want verdict %d", c.leftovers, test.want)
 			}
 			p := c.Plan(nil)

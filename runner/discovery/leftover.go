@@ -19,21 +19,21 @@ import (
 // peekGrace lets another replica finish slot.IsDrained before the slot is dropped.
 const peekGrace = 5 * time.Second
 
-// verdict is what is known about the owner of a leftover.
-type verdict int
+// decision is what is known about the owner of a leftover.
+type decision int
 
 const (
-	unknown   verdict = iota // it may belong to another relay, which is stopped
-	orphaned                 // it is named after a publication that is missing or empty
-	unmatched                // its table was renamed and no longer matches
-	dropped                  // its recorded table matched and no longer exists
+	unknown   decision = iota // it may belong to another relay, which is stopped
+	orphaned                  // it is named after a publication that is missing or empty
+	unmatched                 // its table was renamed and no longer matches
+	dropped                   // its recorded table matched and no longer exists
 )
 
 // leftover is an inactive slot of this database that no matching table uses.
 type leftover struct {
-	slot    slot.Slot
-	owner   slot.Owner
-	verdict verdict
+	slot     slot.Slot
+	owner    slot.Owner
+	decision decision
 }
 
 // findLeftovers must run while c.tables still includes the tables with a pipeline of their own.
@@ -69,16 +69,16 @@ func (c *Catalog) findLeftovers() (found []leftover) {
 			s.Name != fmt.Sprint(slot.DatabasePrefix(slot.DefaultName), c.location.database)
 		switch {
 		case user >= 0 && c.tables[user].replacesDropped() && c.matches(c.tables[user].Name):
-			l.verdict = dropped
+			l.decision = dropped
 			l.owner.Table = c.tables[user].Name
 		case user >= 0:
 			continue
 		case ours && empty && !c.exists[o.oid]:
-			l.verdict = dropped
+			l.decision = dropped
 		case ours && slices.Contains(p.Tables, o.oid) && !slices.ContainsFunc(c.tables, p.lists):
-			l.verdict = unmatched
+			l.decision = unmatched
 		case empty && derived && !c.exists[o.oid]:
-			l.verdict = orphaned
+			l.decision = orphaned
 		}
 
 		found = append(found, l)
@@ -91,7 +91,7 @@ func (c *Catalog) findLeftovers() (found []leftover) {
 func (l leftover) report(p *Plan) {
 	const problem = "slot %q retains WAL, but %s: if it is no longer needed, drop it, which discards any events that it holds:%s"
 	drop := postgres.ShowSQL("%s", slot.DropSQL(l.slot.Name))
-	switch name := l.slot.Name; l.verdict {
+	switch name := l.slot.Name; l.decision {
 	case unknown:
 		p.Warnings = append(p.Warnings, fmt.Sprintf("slot %q is inactive and retains WAL: it serves no table of OUTBOX_TABLES, so check that its relay runs", name))
 	case orphaned:
@@ -109,7 +109,7 @@ func (c *Catalog) CleanUp(ctx context.Context, conn *pgx.Conn, log *slog.Logger)
 
 	var errs []error
 	for _, l := range c.leftovers {
-		if l.verdict == dropped {
+		if l.decision == dropped {
 			errs = append(errs, l.drop(ctx, conn, log))
 		}
 	}

@@ -94,7 +94,7 @@ func (s *Selector) probe(ctx context.Context, compared func()) (responses int, e
 			compared()
 		case a := <-answers:
 			left--
-			if a.responded || time.Since(began) < patience {
+			if a.responded || time.Since(began) < slowAfter {
 				hanging = slices.DeleteFunc(hanging, func(address string) bool { return address == a.address })
 			}
 			if !a.responded {

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// patience is how long the client may wait for a bootstrap address before all are probed.
-const patience = time.Second
+// slowAfter is how long the client may wait for a bootstrap address before all are probed.
+const slowAfter = time.Second
 
 // errLeftOut wraps net.ErrClosed, after which kgo retries a request. It would not after a canceled context.
 var errLeftOut = fmt.Errorf("the address does not respond: %w", net.ErrClosed)
@@ -34,7 +34,7 @@ func (s *Selector) watch(dial dialFunc) dialFunc {
 			return dial(ctx, network, address)
 		}
 
-		slow := time.AfterFunc(patience, s.suspect)
+		slow := time.AfterFunc(slowAfter, s.suspect)
 		defer slow.Stop()
 
 		ctx, cancel := context.WithCancel(ctx)
@@ -76,7 +76,7 @@ func (h hooks) OnBrokerConnect(broker kgo.BrokerMetadata, _ time.Duration, conn 
 
 func (h hooks) OnBrokerWrite(broker kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
 	if err == nil && isWatched(broker, key) {
-		h.setTimer(broker.NodeID, time.AfterFunc(patience, h.suspect))
+		h.setTimer(broker.NodeID, time.AfterFunc(slowAfter, h.suspect))
 	}
 }
 

@@ -24,7 +24,7 @@ func (w *world) checkStatusPage() {
 			}
 
 			rows := 0
-			for _, a := range s.Aside {
+			for _, a := range s.DeadLetters {
 				rows += int(a.Rows)
 			}
 

@@ -37,8 +37,8 @@ type DeadLetter struct {
 	Request     string // not yet carried out; empty if there is none
 }
 
-// lettersOID is the OID of the dead-letter table.
-const lettersOID = 16500
+// deadLettersOID is the OID of the dead-letter table.
+const deadLettersOID = 16500
 
 // DeadLetters returns the dead letters that await publication or discard, in insertion order.
 func (s *Server) DeadLetters() []DeadLetter {
@@ -103,8 +103,8 @@ func deadLettersAt(all []*deadLetter, at lsn) []*deadLetter {
 	return known
 }
 
-// letters registers the statements for dead letters and operator requests.
-func (s *Server) letters() {
+// deadLetters registers the statements for dead letters and operator requests.
+func (s *Server) deadLetters() {
 	const text, boolean, int8 = pgtype.TextOID, pgtype.BoolOID, pgtype.Int8OID
 	s.Handle(Statement{Match: Tagged("heed"), Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
@@ -123,14 +123,14 @@ func (s *Server) letters() {
 			if !s.catalog.DeadLetterTable {
 				return [][]any{{uint32(0), false, nil}}, nil
 			}
-			return [][]any{{uint32(lettersOID), true, nil}}, nil
+			return [][]any{{uint32(deadLettersOID), true, nil}}, nil
 		},
 	})
 
 	s.Handle(Statement{
 		Match: Tagged("letter-columns"), Params: []uint32{text, text},
 		Columns: []Column{{"outbox", boolean}, {"attnum", pgtype.Int4OID}, {"attname", text}, {"oid", pgtype.OIDOID}, {"type", text}, {"attisdropped", boolean}},
-		Run:     s.letterColumns,
+		Run:     s.deadLetterColumns,
 	})
 
 	s.Handle(Statement{Match: Tagged("letters"), Columns: []Column{{"exists", boolean}, {"indexed", boolean}}, Run: func(*Call) ([][]any, error) {
@@ -171,9 +171,9 @@ func (s *Server) letters() {
 		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}, {"held_at", pgtype.TimestamptzOID}},
 	})
 
-	s.letterSurvey()
-	s.letterRoutes()
-	s.letterMessages()
+	s.deadLetterSurvey()
+	s.deadLetterRoutes()
+	s.deadLetterMessages()
 
 	s.Handle(Statement{Match: Tagged("letters-used"), Params: []uint32{text, text},
 		Columns: []Column{{"used", boolean}, {"readable", boolean}}, Run: func(*Call) ([][]any, error) {
@@ -198,7 +198,7 @@ func (s *Server) letters() {
 			first := slices.Min(ids)
 			last := slices.Max(ids)
 			listed := setOf(ids)
-			return s.lettersAmong(func(l *deadLetter) bool { return l.of.ID >= first && l.of.ID <= last },
+			return s.deadLettersAmong(func(l *deadLetter) bool { return l.of.ID >= first && l.of.ID <= last },
 				func(l *deadLetter) bool { return listed[l.of.ID] }), nil
 		},
 	})
@@ -207,7 +207,7 @@ func (s *Server) letters() {
 		Match: Tagged("done"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}, {"held_at", pgtype.TimestamptzOID}},
 		Run: func(c *Call) ([][]any, error) {
 			requested := containsSQL(c.SQL, "letter_request = 'discard'")
-			rows := s.lettersWhere(func(l *deadLetter) bool { return l.gone != 0 || requested && l.request == "discard" })
+			rows := s.deadLettersWhere(func(l *deadLetter) bool { return l.gone != 0 || requested && l.request == "discard" })
 			for i := range rows {
 				rows[i] = append(rows[i][:2], "0/0/0", nil)
 			}
@@ -263,9 +263,9 @@ func (s *Server) DeadLettered() (events []outbox.EventID) {
 	return events
 }
 
-// letterColumns returns the columns of the outbox and of the dead-letter table. The latter has the
+// deadLetterColumns returns the columns of the outbox and of the dead-letter table. The latter has the
 // outbox's columns, the serial column "letter", and "letter_rest".
-func (s *Server) letterColumns(*Call) ([][]any, error) {
+func (s *Server) deadLetterColumns(*Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var rows [][]any
@@ -310,14 +310,14 @@ func (s *Server) lockedRows(c *Call) ([][]any, error) {
 	return rows, nil
 }
 
-// lettersWhere returns a result row for each outbox row whose latest dead letter matches: row id,
+// deadLettersWhere returns a result row for each outbox row whose latest dead letter matches: row id,
 // event id, whether the dead letter still awaits publication or discard, and NULL, because no event is sent twice.
-func (s *Server) lettersWhere(match func(*deadLetter) bool) [][]any {
-	return s.lettersAmong(func(*deadLetter) bool { return true }, match)
+func (s *Server) deadLettersWhere(match func(*deadLetter) bool) [][]any {
+	return s.deadLettersAmong(func(*deadLetter) bool { return true }, match)
 }
 
-// lettersAmong is lettersWhere for some of the rows, which is much faster if they are few.
-func (s *Server) lettersAmong(selected, match func(*deadLetter) bool) [][]any {
+// deadLettersAmong is lettersWhere for some of the rows, which is much faster if they are few.
+func (s *Server) deadLettersAmong(selected, match func(*deadLetter) bool) [][]any {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	latest := map[*row]*deadLetter{}

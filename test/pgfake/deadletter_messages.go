@@ -2,9 +2,9 @@ package pgfake
 
 import "github.com/jackc/pgx/v5/pgtype"
 
-// letterMessages registers the statements for the dead letters of logical messages. Every column accepts
+// deadLetterMessages registers the statements for the dead letters of logical messages. Every column accepts
 // its value unchanged, and no earlier release has written a dead letter.
-func (s *Server) letterMessages() {
+func (s *Server) deadLetterMessages() {
 	s.Handle(Statement{
 		Match: Tagged("values-to-try"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"unset", pgtype.BoolOID}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{false}}, nil },

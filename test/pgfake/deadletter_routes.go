@@ -6,9 +6,9 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// letterRoutes registers the statements with which a relay routes dead letters again. A dead letter's
+// deadLetterRoutes registers the statements with which a relay routes dead letters again. A dead letter's
 // number is its index plus one. The horizon is not modelled: every dead letter counts as changed.
-func (s *Server) letterRoutes() {
+func (s *Server) deadLetterRoutes() {
 	const text, int8 = pgtype.TextOID, pgtype.Int8OID
 	s.Handle(Statement{
 		Match: Tagged("letter-horizon"), Columns: []Column{{"started", text}, {"xmin", int8}},
@@ -58,7 +58,7 @@ func (s *Server) readRoutes(c *Call) ([][]any, error) {
 			total += int64(size + columns.otherSize(l.of))
 			omitted := size > large
 			rows = append(rows, append(columns.values(c.Conn, l.of, omitted), strconv.Itoa(i+1), l.topic, l.storedKey(), strconv.FormatBool(l.unknown),
-				omitted, int32(c.Conn.pid), markOf(lettersOID), total >= bytes, int64(len(rows)+1)))
+				omitted, int32(c.Conn.pid), markOf(deadLettersOID), total >= bytes, int64(len(rows)+1)))
 		}
 	}
 	return rows, nil

@@ -2,9 +2,9 @@ package pgfake
 
 import "github.com/jackc/pgx/v5/pgtype"
 
-// letterSurvey registers the statements that divide and count the dead letters. There is only one range, so
+// deadLetterSurvey registers the statements that divide and count the dead letters. There is only one range, so
 // the other statements ignore its bounds.
-func (s *Server) letterSurvey() {
+func (s *Server) deadLetterSurvey() {
 	const int8 = pgtype.Int8OID
 	s.Handle(Statement{Match: Tagged("letter-ranges"), Columns: []Column{{"first", int8}, {"last", int8}}, Run: func(*Call) ([][]any, error) {
 		s.mu.Lock()

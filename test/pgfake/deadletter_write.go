@@ -51,7 +51,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 			if !shardCondition.MatchString(c.SQL) { // a shard stores the key that the server computes
 				l.setKey(keys[i])
 			}
-			if done := s.unchangedLetterLocked(r); done != nil && !keep && positions[i] == "" && containsSQL(c.SQL, "reopened as") {
+			if done := s.unchangedDeadLetterLocked(r); done != nil && !keep && positions[i] == "" && containsSQL(c.SQL, "reopened as") {
 				reopened[l] = done
 			}
 
@@ -63,7 +63,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 
 	c.Conn.atEnd(func(commit bool) {
 		if !commit {
-			s.forgetLettersLocked(made)
+			s.forgetDeadLettersLocked(made)
 		}
 	})
 	s.mu.Unlock()
@@ -133,8 +133,8 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 	return out.rows(), nil
 }
 
-// unchangedLetterLocked returns the row's last dead letter, if that is done and the row has not changed since.
-func (s *Server) unchangedLetterLocked(r *row) *deadLetter {
+// unchangedDeadLetterLocked returns the row's last dead letter, if that is done and the row has not changed since.
+func (s *Server) unchangedDeadLetterLocked(r *row) *deadLetter {
 	if !r.everDeadLettered {
 		return nil
 	}
@@ -146,9 +146,9 @@ func (s *Server) unchangedLetterLocked(r *row) *deadLetter {
 	return nil
 }
 
-// forgetLettersLocked undoes what dead letters that were rolled back have left on their rows.
-func (s *Server) forgetLettersLocked(letters []*deadLetter) {
-	for _, undone := range letters {
+// forgetDeadLettersLocked undoes what dead letters that were rolled back have left on their rows.
+func (s *Server) forgetDeadLettersLocked(deadLetters []*deadLetter) {
+	for _, undone := range deadLetters {
 		undone.of.deadLettered = slices.ContainsFunc(s.deadLettered, func(l *deadLetter) bool { return l.of == undone.of })
 	}
 }

@@ -18,19 +18,19 @@ func (s *Server) ownTables() {
 		Run: func(*Call) ([][]any, error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			var state, letters uint32
+			var state, deadLetters uint32
 			if s.catalog.StateTable {
 				state = stateOID
 			}
 			if s.catalog.DeadLetterTable {
-				letters = lettersOID
+				deadLetters = deadLettersOID
 			}
 
 			persistent := false
 			for _, sl := range s.slots {
 				persistent = persistent || sl.owner == nil
 			}
-			return [][]any{{state, letters, persistent, !s.catalog.NoPublication, false, uint32(databaseOID)}}, nil
+			return [][]any{{state, deadLetters, persistent, !s.catalog.NoPublication, false, uint32(databaseOID)}}, nil
 		},
 	})
 

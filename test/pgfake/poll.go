@@ -126,7 +126,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	table := s.tableOIDLocked()
 	from := s.table.open(true)
 	if targetsDeadLetters(c.SQL) {
-		table = lettersOID
+		table = deadLettersOID
 		from = s.unblockedLocked(c, paused)
 		only = nil
 	} else {

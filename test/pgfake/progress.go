@@ -44,7 +44,7 @@ func (s *Server) handleProgress() {
 		},
 	})
 
-	s.Handle(Statement{Match: Tagged("last-letter"), Columns: []Column{{"letter_position", text}}, Run: s.lastLetter})
+	s.Handle(Statement{Match: Tagged("last-letter"), Columns: []Column{{"letter_position", text}}, Run: s.lastDeadLetter})
 	s.Handle(Statement{Match: Tagged("lead"), Columns: []Column{{"shard", pgtype.Int4OID}}, Run: s.lead})
 	s.Handle(Statement{Match: Tagged("progress-unlocked"), Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
@@ -83,9 +83,9 @@ func (s *Server) progressInfo(c *Call) ([][]any, error) {
 	return nil, nil
 }
 
-// lastLetter returns the WAL position of the newest dead letter's event, if the dead letter was
+// lastDeadLetter returns the WAL position of the newest dead letter's event, if the dead letter was
 // written after the relay last stored its stream position in walrelay_state.
-func (s *Server) lastLetter(c *Call) ([][]any, error) {
+func (s *Server) lastDeadLetter(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	since := new(progress) // without walrelay_state, the statement has no parameter

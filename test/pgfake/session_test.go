@@ -77,7 +77,7 @@ func (f *frozen) Wake() <-chan struct{}   { return nil }
 func (f *frozen) Waiting() map[string]int { return nil }
 func (f *frozen) Revalidate()             {}
 func (f *frozen) FreeBytes() int64        { return 2 << 20 }
-func (f *frozen) Recall() int             { return 0 }
+func (f *frozen) DiscardQueued() int      { return 0 }
 
 // A relay that was suspended for so long that it may have lost the advisory lock must not produce
 // its buffered rows when it resumes.

@@ -58,7 +58,7 @@ func (k *kafka) Wake() <-chan struct{}   { return nil }
 func (k *kafka) Waiting() map[string]int { return nil }
 func (k *kafka) Revalidate()             {}
 func (k *kafka) FreeBytes() int64        { return 2 << 20 }
-func (k *kafka) Recall() int             { return 0 }
+func (k *kafka) DiscardQueued() int      { return 0 }
 
 func (k *kafka) acked(id outbox.EventID) bool {
 	k.mu.Lock()
@@ -132,7 +132,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 
 	o.Shared.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
 	o.Shared.DeadLetters = delivery.NewDeadLetters(o.Registry, o.Shared.Log, nil, oneTopic{})
-	o.Keeper = slotlifecycle.New(slotlifecycle.Options{Shared: o.Shared, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
+	o.Lifecycle = slotlifecycle.New(slotlifecycle.Options{Shared: o.Shared, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
 	if l.source, err = replication.New(o); err != nil {
 		t.Fatal(err)
 	}

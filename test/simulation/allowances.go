@@ -52,11 +52,11 @@ var (
 
 // Order: a key's events first appear in commit order.
 var (
-	concurrentRows    = declare("concurrent rows from a table", "a table gives only the order of row ids")
-	rowScopeLetter    = declare("dead letter with row scope", "RELAY_POISON_SCOPE=row lets later events pass a dead letter")
-	rowScopePoison    = declare("poison row with row scope", "RELAY_POISON_SCOPE=row lets later events pass before the dead letter is written")
-	otherDestination  = declare("other destination", "under the relay's settings, the two events did not share a topic, key and partition")
-	deadLetteredApart = declare("dead-lettered apart", "the same, under the settings with which the newer event was dead-lettered")
+	concurrentRows     = declare("concurrent rows from a table", "a table gives only the order of row ids")
+	rowScopeDeadLetter = declare("dead letter with row scope", "RELAY_POISON_SCOPE=row lets later events pass a dead letter")
+	rowScopePoison     = declare("poison row with row scope", "RELAY_POISON_SCOPE=row lets later events pass before the dead letter is written")
+	otherDestination   = declare("other destination", "under the relay's settings, the two events did not share a topic, key and partition")
+	deadLetteredApart  = declare("dead-lettered apart", "the same, under the settings with which the newer event was dead-lettered")
 )
 
 // Duplicates: at-least-once duplicates only unconfirmed events, and each key ends on its newest event.

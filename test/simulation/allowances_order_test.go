@@ -26,7 +26,7 @@ var orderBoundaries = []boundary{
 		records[0].attempt.streamed = false
 		s.checkOrder(records)
 	}},
-	{allowance: rowScopeLetter, guarantee: Ordered, neighbour: "the key is blocked", check: func(s *scene, within bool) {
+	{allowance: rowScopeDeadLetter, guarantee: Ordered, neighbour: "the key is blocked", check: func(s *scene, within bool) {
 		s.configure(s.first, either(within, rowScope, nil))
 		older := s.event()
 		s.setAside[older.row.EventID] = true

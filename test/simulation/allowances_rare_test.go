@@ -19,10 +19,10 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 	early := defaults()
 	early.Early = true
 	early.Delay = ms
-	letters := wal
+	deadLetters := wal
 	standby := wal
-	letters.DeadLetters = true
-	letters.Extended = true
+	deadLetters.DeadLetters = true
+	deadLetters.Extended = true
 	standby.Relays = 2
 	keeping := withStateTable(relay.WAL)
 	keeping.After = checkpoint.Keep
@@ -52,13 +52,13 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 		}},
 		unusedSlot:    {Setup: keeping, Steps: []Step{{At: 0, Do: Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 5 * s}}}},
 		exitAtBacklog: {Setup: early, Steps: []Step{{At: 0, Do: Write{Seed: 1, Rows: maxFirstBacklog + 1, Keys: 50}}}},
-		discardWhileHalted: {Setup: letters, Steps: []Step{
+		discardWhileHalted: {Setup: deadLetters, Steps: []Step{
 			{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}}, {At: 3 * s, Do: Kill{Relay: 0, Down: 6 * s}}, {
 				At: 4 * s,
 				Do: Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt"}},
 			},
 		}},
-		rowScopePoison: {Setup: letters, Settings: rowScope.with(Settings{"ROUTER_TOPIC": "events"}), Steps: []Step{
+		rowScopePoison: {Setup: deadLetters, Settings: rowScope.with(Settings{"ROUTER_TOPIC": "events"}), Steps: []Step{
 			{At: 2 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unreadable, How: Hidden}}, // its dead letter waits until it is visible
 			{At: 3 * s, Do: one(2)},
 			{At: 4 * s, Do: Reconfigure{Set: Settings{"OUTBOX_COLUMN_EVENT_TYPE": "payload.type"}, Kill: true}},

@@ -213,7 +213,7 @@ func atWrite(g *generator) []Action {
 }
 
 func atDeadLetter(*generator) []Action {
-	return []Action{AtCall{N: 1, Of: Letters, Limit: 2 * patience}}
+	return []Action{AtCall{N: 1, Of: DeadLetterWrites, Limit: 2 * patience}}
 }
 
 func atRead(g *generator) []Action {

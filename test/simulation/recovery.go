@@ -89,10 +89,10 @@ func (w *world) remainingTableWork(optional []*expected) (remaining string, need
 		}
 		needed |= pendingWithoutScan
 	}
-	if letters := w.pg.DeadLetters(); len(letters) > 0 {
+	if deadLetters := w.pg.DeadLetters(); len(deadLetters) > 0 {
 		halts := w.anyProcess(func(p *process) bool { return p.settings.halts() })
-		if !halts || slices.ContainsFunc(letters, func(l pgfake.DeadLetter) bool { return l.Request != "discard" }) {
-			return fmt.Sprintf("%d rows are dead-lettered", len(letters)), 0
+		if !halts || slices.ContainsFunc(deadLetters, func(l pgfake.DeadLetter) bool { return l.Request != "discard" }) {
+			return fmt.Sprintf("%d rows are dead-lettered", len(deadLetters)), 0
 		}
 		needed |= discardWhileHalted
 	}

@@ -91,14 +91,14 @@ func TestRegressions(t *testing.T) {
 		{At: 3500 * time.Millisecond, Do: Restore{Age: time.Second}},
 	}
 
-	letters := plain(checkpoint.Mark)
-	letters.DeadLetters = true
-	letters.Delay = 5 * time.Millisecond
+	deadLetters := plain(checkpoint.Mark)
+	deadLetters.DeadLetters = true
+	deadLetters.Delay = 5 * time.Millisecond
 	narrow := withStateTable(relay.Polling)
 	narrow.Exact = true
 	narrow.Delay = 30 * time.Millisecond
 	narrow.Buffer = 4 << 10
-	remote := letters
+	remote := deadLetters
 	remote.Delay = 30 * time.Millisecond
 	remote.Buffer = 4 << 10
 	blocking := plain(checkpoint.Delete)
@@ -141,12 +141,12 @@ func TestRegressions(t *testing.T) {
 			{At: 3 * time.Second, Do: Kill{Relay: 0, Down: 2 * time.Second}},
 			{At: 4 * time.Second, Do: Promote{Txns: 5}},
 		}},
-		"a standby is promoted that lacks the dead letter of a row that its application has deleted": {Setup: letters, Steps: []Step{
+		"a standby is promoted that lacks the dead letter of a row that its application has deleted": {Setup: deadLetters, Steps: []Step{
 			{At: 2100 * time.Millisecond, Do: Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unroutable, Delete: true}},
 			{At: 2105 * time.Millisecond, Do: Write{Seed: 2, Rows: 1, Keys: 9}},
 			{At: 2300 * time.Millisecond, Do: Promote{Txns: 1}},
 		}},
-		"a standby is promoted seconds after a deleted row was dead-lettered": {Setup: letters, Steps: []Step{
+		"a standby is promoted seconds after a deleted row was dead-lettered": {Setup: deadLetters, Steps: []Step{
 			{At: 2100 * time.Millisecond, Do: Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unroutable, Delete: true}},
 			{At: 2105 * time.Millisecond, Do: Write{Seed: 2, Rows: 1, Keys: 9}},
 			{At: 4 * time.Second, Do: Promote{Txns: 1}},

@@ -336,7 +336,7 @@ func TestPollingResendsTheRowsAfterAnUnlistedOne(t *testing.T) {
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{At: s, Do: Pause{Topic: smallTopic, For: 8 * s}},
 		{At: 6 * s, Do: LockedWrite{Write: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, For: 24 * s}},
-		{At: 6 * s, Do: AtCall{N: 1, Of: Letters, Limit: s}},
+		{At: 6 * s, Do: AtCall{N: 1, Of: DeadLetterWrites, Limit: s}},
 		{At: 6 * s, Do: Kill{Relay: 0, Down: 4 * s}}, // before the progress passes the dead letter
 		{At: 15 * s, Do: Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
 		{At: 20 * s, Do: Crash{Down: s / 10}},

@@ -127,7 +127,7 @@ func TestRolledBackDeadLetterLeavesItsRowToTheNextRecovery(t *testing.T) {
 		{At: 2 * s, Do: Kill{Relay: 0, Down: 3 * s}},
 		{At: 3 * s, Do: DropSlot{}},
 		{At: 4 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
-		{At: 4 * s, Do: AtCall{N: 1, Of: Letters, Limit: 30 * s}},
+		{At: 4 * s, Do: AtCall{N: 1, Of: DeadLetterWrites, Limit: 30 * s}},
 		{At: 4 * s, Do: Crash{Down: s / 10}},
 		{At: 4 * s, Do: AtCall{N: 1, Of: Leads, Limit: 30 * s}},
 		{At: 4 * s, Do: DropSlot{}},

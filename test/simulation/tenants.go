@@ -108,7 +108,7 @@ func (t *tenant) publish(ctx context.Context) error {
 		return nil
 	}
 
-	kafka.Hurry()
+	kafka.SendNow()
 	for {
 		if _, err := t.Await(ctx, batch.Awaited{Acked: r.done}); err != nil {
 			return err

@@ -108,8 +108,8 @@ func (b Builder) otherEventSQL(eventID string) string {
 	return b.EventIDOperators.Comparable("l."+b.EventID) + " is distinct from " + b.EventIDOperators.Comparable(eventID)
 }
 
-// sameLetterSQL returns the condition that dead letter l belongs to input row w.
-func (b Builder) sameLetterSQL() string {
+// sameDeadLetterSQL returns the condition that dead letter l belongs to input row w.
+func (b Builder) sameDeadLetterSQL() string {
 	same := b.IDOperators.Equal("l."+b.ID, "w.id")
 	if b.ID == b.EventID { // w.event_id may hold the generation of the id instead
 		return same
@@ -127,7 +127,7 @@ func (b Builder) insert(write, overwrite, reopen string) string {
 
 	rebuilt := cmp.Or(b.FromRecord, "json_populate_record(null::"+b.Outbox+", w.record::json)")
 	return strings.NewReplacer("{position}", position, "{rebuilt}", rebuilt, "{excluded}", "excluded."+strings.Join(b.Names, ", excluded."),
-		"{table}", b.Outbox, "{letters}", b.DeadLetters, "{same}", b.SameRow, "{sameLetter}", b.sameLetterSQL(),
+		"{table}", b.Outbox, "{letters}", b.DeadLetters, "{same}", b.SameRow, "{sameLetter}", b.sameDeadLetterSQL(),
 		"{names}", strings.Join(b.Names, ", "), "{values}", strings.Join(b.Values, ", "), "{key}", b.Key, "{write}", write, "{overwrite}", overwrite,
 		"{unique}", b.Unique, "{resent}", resentSQL, "{replaced}", replacedSQL).Replace(`
 		found as materialized (

@@ -12,9 +12,9 @@ import (
 func TestByteaKey(t *testing.T) {
 	const toBytea = "ALTER partition_key TYPE bytea USING convert_to(partition_key, 'UTF8')"
 	for name, c := range map[string]struct {
-		mode     string
-		messages bool
-		letters  string // the type of the dead-letter table's column
+		mode        string
+		messages    bool
+		deadLetters string // the type of the dead-letter table's column
 	}{
 		"polled":                  {"polling", false, "bytea"},
 		"streamed":                {"wal", false, "text"},
@@ -28,7 +28,7 @@ func TestByteaKey(t *testing.T) {
 			topic := f.Service + ".order.created"
 			f.Setenv("RELAY_DEAD_LETTER_TOPIC", dead)
 			f.DB.Exec(t, "ALTER TABLE outbox "+toBytea)
-			if c.letters == "bytea" {
+			if c.deadLetters == "bytea" {
 				f.DB.Exec(t, "ALTER TABLE outbox_dead_letter "+toBytea)
 			}
 			if c.messages {

@@ -35,7 +35,7 @@ func setTypes(t *testing.T, f *fixture.Fixture, table, from, to string) {
 // The dead letter of a message is released with the bytes that the writer sent, whenever the types change.
 func TestMessageKeepsItsBytesAcrossAChangeOfType(t *testing.T) {
 	t.Parallel()
-	type types struct{ outbox, letters string }
+	type types struct{ outbox, deadLetters string }
 	for name, c := range map[string]struct {
 		before, after types
 		inSlot        bool // the message is dead-lettered after the change
@@ -56,7 +56,7 @@ func TestMessageKeepsItsBytesAcrossAChangeOfType(t *testing.T) {
 				fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"))
 			topic := f.Service + ".order.created"
 			setTypes(t, f, "outbox", "jsonb", c.before.outbox)
-			setTypes(t, f, "outbox_dead_letter", "jsonb", c.before.letters)
+			setTypes(t, f, "outbox_dead_letter", "jsonb", c.before.deadLetters)
 			f.Walrelay(t, 0, "migrate", "up", "--functions")
 			r := f.Relay(t).Ready(t)
 			f.Walrelay(t, 0, "pause", "--topic", topic)
@@ -96,7 +96,7 @@ func TestMessageKeepsItsBytesAcrossAChangeOfType(t *testing.T) {
 			}
 
 			setTypes(t, f, "outbox", c.before.outbox, c.after.outbox)
-			setTypes(t, f, "outbox_dead_letter", c.before.letters, c.after.letters)
+			setTypes(t, f, "outbox_dead_letter", c.before.deadLetters, c.after.deadLetters)
 			r = f.Relay(t).Ready(t)
 			await()
 

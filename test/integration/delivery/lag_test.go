@@ -50,7 +50,7 @@ func TestTimestampColumnInAnotherTimeZone(t *testing.T) {
 	f.DB.Exec(t, "CHECKPOINT")
 	s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
 	if err != nil || s.Oldest == nil || *s.Oldest < 600 || *s.Oldest > 3600 {
-		t.Errorf("want a lag of 10 minutes: %+v, %v", s.Waits, err)
+		t.Errorf("want a lag of 10 minutes: %+v, %v", s.Backlog, err)
 	}
 
 	inspect := fixture.Command(t, f.Environ(), "inspect", "outbox", "--json")
@@ -100,7 +100,7 @@ func TestFailedQueriesDoNotHideTheLag(t *testing.T) {
 
 	s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
 	if err != nil || s.Pending == nil || *s.Pending != 1234 || !strings.Contains(fmt.Sprint(s.ToDo), "incomplete: count dead letters") {
-		t.Errorf("with a locked dead-letter table: %+v, %v, %v", s.Waits, s.ToDo, err)
+		t.Errorf("with a locked dead-letter table: %+v, %v, %v", s.Backlog, s.ToDo, err)
 	}
 	if _, err := holder.Exec(t.Context(), "ROLLBACK"); err != nil {
 		t.Fatal(err)
@@ -114,7 +114,7 @@ func TestFailedQueriesDoNotHideTheLag(t *testing.T) {
 		t.Errorf("want only the counts to be absent:\n%s", text)
 	}
 	if s := r.Status(); s.Pending != nil || s.Oldest == nil {
-		t.Errorf("the status has %+v", s.Waits)
+		t.Errorf("the status has %+v", s.Backlog)
 	}
 	r.Await(t, "count pending rows in")
 }

@@ -56,7 +56,7 @@ func TestBacklogMetricsDuringOutage(t *testing.T) {
 				t.Error("the relay is ready while 1234 rows are pending")
 			}
 			if s := r.Status(); s.Pending == nil || *s.Pending != 1234 || *s.Oldest < 3600 {
-				t.Errorf("the status has %+v", s.Waits)
+				t.Errorf("the status has %+v", s.Backlog)
 			}
 
 			if err := server.Control().Stop(fixture.Within(t, fixture.Limit), localdev.Immediate); err != nil {

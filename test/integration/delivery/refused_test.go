@@ -48,7 +48,7 @@ func TestReadinessReportsProduceErrors(t *testing.T) {
 	f.Settled(t)
 	fixture.Await(t, "a row is dead-lettered, and the relay is ready", func() bool {
 		s := r.Status()
-		return s.Ready && len(s.Aside) == 1 && s.Aside[0].Rows == 1 && s.Pending != nil && *s.Pending == 0
+		return s.Ready && len(s.DeadLetters) == 1 && s.DeadLetters[0].Rows == 1 && s.Pending != nil && *s.Pending == 0
 	})
 }
 

@@ -85,7 +85,7 @@ func TestTransactionsBeyond32Bits(t *testing.T) {
 	for _, old := range []bool{false, true} {
 		s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
 		if err != nil || s.Oldest == nil || (*s.Oldest > 3600) != old {
-			t.Errorf("the row precedes the checkpoint: %v; got %+v, %v", old, s.Waits, err)
+			t.Errorf("the row precedes the checkpoint: %v; got %+v, %v", old, s.Backlog, err)
 		}
 		f.DB.Exec(t, "CHECKPOINT")
 	}

@@ -108,7 +108,7 @@ func exercise(t *testing.T, f *fixture.Fixture, id string) {
 			"VALUES ('"+id+"', 'Order', '%s', 'created', '{}', %s)", n, key, topic))
 	}
 
-	letters := func(want string) {
+	deadLetters := func(want string) {
 		t.Helper()
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, want, "SELECT count(*) FROM public.outbox_dead_letter WHERE letter_done_at IS NULL")
 	}
@@ -142,7 +142,7 @@ func exercise(t *testing.T, f *fixture.Fixture, id string) {
 	insert(2, "b", "'not a topic'")
 	insert(3, "c", "'not a topic'")
 	insert(4, "d", "NULL")
-	letters("2")
+	deadLetters("2")
 	published("a", "d")
 
 	for _, command := range []string{"dead-letter list", "dead-letter show " + fmt.Sprintf(id, 2), "pause", "pause --status", "resume"} {
@@ -152,7 +152,7 @@ func exercise(t *testing.T, f *fixture.Fixture, id string) {
 	f.DB.Exec(t, "UPDATE public.outbox_dead_letter SET topic = NULL WHERE aggregate_id = 'b'")
 	run("dead-letter retry --event-id " + fmt.Sprintf(id, 2))
 	run("dead-letter discard --yes --event-id " + fmt.Sprintf(id, 3))
-	letters("0")
+	deadLetters("0")
 	published("a", "b", "d")
 	after := f.Config(t).Relay.AfterPublish
 	if after != "delete" {

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	swapWarning          = "the database was replaced"
-	formerLettersWarning = "the former database had dead letters"
+	swapWarning              = "the database was replaced"
+	formerDeadLettersWarning = "the former database had dead letters"
 )
 
 // swapDatabase restores a dump into a new database, and gives that the name of the fixture's. It returns the former database.
@@ -59,7 +59,7 @@ func TestDatabaseSwappedUnderARunningRelay(t *testing.T) {
 	expect(t, f, "1 2")
 
 	logcheck.Absent(t, r.Log(), "table was dropped")
-	logcheck.Absent(t, r.Log(), formerLettersWarning)
+	logcheck.Absent(t, r.Log(), formerDeadLettersWarning)
 	if warnings, drops := logcheck.Count(t, r.Log(), swapWarning), r.Metric(t, "walrelay_tables_dropped_total"); warnings != 1 || drops != 0 {
 		t.Errorf("%d warnings of the swap and %v dropped tables, want 1 and 0", warnings, drops)
 	}
@@ -117,7 +117,7 @@ func TestSwappedDatabaseLacksTheDeadLetters(t *testing.T) {
 	f.Settled(t)
 
 	swapDatabase(t, f, "--exclude-table-data=outbox_dead_letter")
-	r.Await(t, formerLettersWarning)
+	r.Await(t, formerDeadLettersWarning)
 	fixture.Contains(t, r.Log(), "rows=1", "walrelay audit")
 	if drops := r.Metric(t, "walrelay_tables_dropped_total"); drops != 0 {
 		t.Errorf("%v tables are counted as dropped, want 0", drops)

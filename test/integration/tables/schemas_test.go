@@ -97,9 +97,9 @@ func TestOutboxPartitionedByItsMark(t *testing.T) {
 				t.Errorf("published: %s", got)
 			}
 
-			letters := f.DB.Text(t, "SELECT count(*) FROM outbox_dead_letter")
-			if counted := r.Metric(t, "walrelay_rows_held_total"); letters != "1" || counted != 1 {
-				t.Errorf("%s dead letters, counted as %v; want 1", letters, counted)
+			deadLetters := f.DB.Text(t, "SELECT count(*) FROM outbox_dead_letter")
+			if counted := r.Metric(t, "walrelay_rows_held_total"); deadLetters != "1" || counted != 1 {
+				t.Errorf("%s dead letters, counted as %v; want 1", deadLetters, counted)
 			}
 			if c.mode == "polling" {
 				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT n_tup_del >= 3 FROM pg_stat_user_tables WHERE relname = 'outbox_waiting'")

@@ -46,7 +46,7 @@ func testDeadLetters(t *testing.T, released program) {
 
 // The released binary is killed before it can write a dead letter, but after publishing later rows.
 // In exactly-once, its checkpoint precedes the dead letter and lists those rows.
-func testUnwrittenLetter(t *testing.T, released program) {
+func testUnwrittenDeadLetter(t *testing.T, released program) {
 	each(t, []string{"wal"}, func(t *testing.T, mode, delivery string) {
 		f := newTable(t, released, mode, delivery)
 		w := f.Writer(t)

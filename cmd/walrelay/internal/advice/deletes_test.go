@@ -17,7 +17,7 @@ func TestDeleter(t *testing.T) {
 	deleted := state.Settings{AfterPublish: "delete"}
 	kept := state.Settings{AfterPublish: "keep"}
 	keptAgain := state.Settings{AfterPublish: "keep", Marking: state.Marking{Changed: time.Unix(1, 0)}}
-	for want, cases := range map[Deleter]map[string]deleteFacts{
+	for want, cases := range map[Deleter]map[string]deleteInputs{
 		NoDeleter: {
 			"marked before they are deleted": {writeCounts: writeCounts{inserted: 100, updated: 100, deleted: 100}, after: mark, history: never},
 			"the relay deletes":              {writeCounts: gone, after: remove, history: published, last: deleted},

@@ -82,8 +82,8 @@ func deadLetterListCommand() *cobra.Command {
 }
 
 type deadLetterList struct {
-	letters deadletter.Numbers
-	summary deadletter.Summary // of all matching rows; zero with --json
+	deadLetters deadletter.Numbers
+	summary     deadletter.Summary // of all matching rows; zero with --json
 }
 
 func (f *deadLetterFlags) list(ctx context.Context, admin *deadletter.Admin) (l deadLetterList, err error) {
@@ -92,7 +92,7 @@ func (f *deadLetterFlags) list(ctx context.Context, admin *deadletter.Admin) (l 
 		return l, err
 	}
 
-	l.letters = selected.Numbers
+	l.deadLetters = selected.Numbers
 	if !f.json && selected.Len() > 0 {
 		l.summary, err = admin.Summarize(ctx, f.filter)
 	}
@@ -101,7 +101,7 @@ func (f *deadLetterFlags) list(ctx context.Context, admin *deadletter.Admin) (l 
 
 // printList streams the rows of a list. pipeline is empty unless the command lists several tables.
 func (f *deadLetterFlags) printList(ctx context.Context, w io.Writer, admin *deadletter.Admin, l deadLetterList, program, pipeline string) error {
-	chunks := admin.Entries(ctx, l.letters)
+	chunks := admin.Entries(ctx, l.deadLetters)
 	if !f.json {
 		return DeadLetters(w, program, chunks, l.summary, f.filter.Empty(), time.Now())
 	}

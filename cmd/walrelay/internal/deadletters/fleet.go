@@ -54,7 +54,7 @@ func (f *deadLetterFlags) listFleet(cmd *cobra.Command) error {
 		tables := 0
 		for _, p := range all.Tables {
 			l := lists[p.Name]
-			if l.letters.Len() == 0 {
+			if l.deadLetters.Len() == 0 {
 				continue
 			}
 

@@ -75,7 +75,7 @@ func (d *database) checkLostSlot(ctx context.Context, stored state.State) {
 		next = state.Gap{Cause: state.CauseSlotGone, Open: true, WALOnly: true}
 	}
 
-	action := slotlifecycle.Plan(slotlifecycle.Facts{
+	action := slotlifecycle.Plan(slotlifecycle.Inputs{
 		Keep: d.outbox.AfterPublish == checkpoint.Keep, MayPoll: d.cfg.Relay.Mode == relay.Auto, LeavingKeep: leavesKeep,
 		Slot: true, Publication: d.status.Publication, HasPublishedAt: d.server.HasPublishedAt, HasState: true,
 	}.WithState(stored, record, next))

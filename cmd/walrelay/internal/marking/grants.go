@@ -28,7 +28,7 @@ ORDER BY 1`
 // DATABASE_URL does not name that role.
 func (s *survey) readGrants(ctx context.Context) error {
 	o := &s.marks
-	f := &s.facts
+	f := &s.inputs
 	updated := table.StatusColumns(o.Published)
 	for _, name := range []string{o.Columns.PublishedAt, o.Columns.Attempts, o.Columns.Error} {
 		if name != "" && (name == f.addPublishedAt || s.info.HasColumn(name)) {
@@ -38,13 +38,13 @@ func (s *survey) readGrants(ctx context.Context) error {
 
 	var role, sequence string
 	var columns []string
-	var noDelete, noLetters bool
+	var noDelete, noDeadLetters bool
 	grant := func(privileges, on string) {
 		f.grants = append(f.grants, ifPresent(fmt.Sprintf("GRANT %s ON %s TO %s", privileges, on, role)))
 	}
-	letters := o.Table.DeadLetters().SQL()
-	rows := postgres.Query(ctx, s.conn, relayRolesSQL, s.info.TableOID, state.For(o).SQLName(), letters, updated)
-	err := rows.ForEach([]any{&role, &columns, &noDelete, &noLetters, &sequence}, func() error {
+	deadLetters := o.Table.DeadLetters().SQL()
+	rows := postgres.Query(ctx, s.conn, relayRolesSQL, s.info.TableOID, state.For(o).SQLName(), deadLetters, updated)
+	err := rows.ForEach([]any{&role, &columns, &noDelete, &noDeadLetters, &sequence}, func() error {
 		for i, name := range columns {
 			columns[i] = postgres.Ident(name)
 		}
@@ -55,8 +55,8 @@ func (s *survey) readGrants(ctx context.Context) error {
 		if noDelete && s.Retention {
 			grant("DELETE", o.Table.SQL())
 		}
-		if noLetters {
-			grant("SELECT, INSERT, UPDATE, DELETE", letters)
+		if noDeadLetters {
+			grant("SELECT, INSERT, UPDATE, DELETE", deadLetters)
 		}
 		if sequence != "" {
 			grant("UPDATE", "SEQUENCE "+sequence)

@@ -23,7 +23,7 @@ func objectName(name, suffix string) string {
 // readIndexes finds the missing indexes: on the row id, by which rows are marked, and on the pending rows.
 func (s *survey) readIndexes(ctx context.Context) error {
 	o := &s.marks
-	f := &s.facts
+	f := &s.inputs
 	info, err := o.Describe(ctx, s.conn)
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ WHERE c.relkind = 'r' AND (c.oid = $1 OR c.oid IN (SELECT relid FROM pg_partitio
 		}
 	}
 
-	s.facts.indexes = append(s.facts.indexes, i)
+	s.inputs.indexes = append(s.inputs.indexes, i)
 	return nil
 }
 

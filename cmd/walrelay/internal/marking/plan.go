@@ -32,8 +32,8 @@ type Plan struct {
 	DeletesRows bool   // the application may delete its rows, which polling would miss
 }
 
-// facts is what the steps depend on.
-type facts struct {
+// inputs is what the steps depend on.
+type inputs struct {
 	table       outbox.Table
 	partitioned bool
 
@@ -62,7 +62,7 @@ type build struct {
 	leftover bool // an interrupted build has left an invalid index
 }
 
-func (f facts) steps() (all []Step) {
+func (f inputs) steps() (all []Step) {
 	add := func(s Step) {
 		if len(s.SQL) > 0 {
 			all = append(all, s)
@@ -85,12 +85,12 @@ func (f facts) steps() (all []Step) {
 	return all
 }
 
-func (f facts) locked(title string, statements ...string) Step {
+func (f inputs) locked(title string, statements ...string) Step {
 	return Step{Title: title, SQL: append(postgres.LockBrieflySQL(f.table.SQL()), statements...), Transaction: true}
 }
 
 // newColumns returns the names of the columns to add.
-func (f facts) newColumns() []string {
+func (f inputs) newColumns() []string {
 	names := []string{f.addPublishedAt, f.addCreatedAt}
 	if f.addOrder {
 		names = append(names, table.OrderColumn)
@@ -100,7 +100,7 @@ func (f facts) newColumns() []string {
 
 // columnsStep adds each column with at most a constant default, for which PostgreSQL does not rewrite the
 // table, and then sets the default for new rows.
-func (f facts) columnsStep() Step {
+func (f inputs) columnsStep() Step {
 	var sql []string
 	alter := func(format string, args ...any) {
 		sql = append(sql, "ALTER TABLE "+f.table.SQL()+" "+fmt.Sprintf(format, args...))
@@ -127,7 +127,7 @@ func (f facts) columnsStep() Step {
 	return f.locked("add "+strings.Join(f.newColumns(), ", "), sql...)
 }
 
-func (f facts) warning() string {
+func (f inputs) warning() string {
 	if len(f.newColumns()) == 0 {
 		return ""
 	}

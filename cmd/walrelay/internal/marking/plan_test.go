@@ -9,13 +9,13 @@ import (
 
 func TestScript(t *testing.T) {
 	for name, c := range map[string]struct {
-		facts
+		inputs
 		want, unwanted string
 	}{
-		"old rows stay pending":   {facts{}, `ADD "published_at" pg_catalog.timestamptz;`, "now()"},
-		"writers may insert NULL": {facts{addOrder: true}, "ADD walrelay_order bigint DEFAULT 0;", "NOT NULL"},
-		"Liquibase splits it":     {facts{}, "START TRANSACTION;", "BEGIN;"},
-		"the role may be missing": {facts{grants: []string{ifPresent("GRANT DELETE ON outbox TO relay")}}, "WHEN undefined_object", "$"},
+		"old rows stay pending":   {inputs{}, `ADD "published_at" pg_catalog.timestamptz;`, "now()"},
+		"writers may insert NULL": {inputs{addOrder: true}, "ADD walrelay_order bigint DEFAULT 0;", "NOT NULL"},
+		"Liquibase splits it":     {inputs{}, "START TRANSACTION;", "BEGIN;"},
+		"the role may be missing": {inputs{grants: []string{ifPresent("GRANT DELETE ON outbox TO relay")}}, "WHEN undefined_object", "$"},
 	} {
 		c.table = outbox.Table{Schema: "public", Name: "outbox"}
 		c.addPublishedAt = "published_at"

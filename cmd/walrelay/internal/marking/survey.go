@@ -33,8 +33,8 @@ type survey struct {
 	info   table.Info
 	marks  table.Outbox // outbox with the settings for mark
 
-	facts facts
-	notes []string
+	inputs inputs
+	notes  []string
 }
 
 func (s *survey) note(format string, args ...any) {
@@ -68,7 +68,7 @@ func NewPlan(ctx context.Context, conn *pgx.Conn, o Options) (Plan, error) {
 	}
 
 	return Plan{
-		Steps: s.facts.steps(), Warning: s.facts.warning(), Notes: s.notes, PublishedAt: s.marks.Columns.PublishedAt, DeletesRows: deletesRows,
+		Steps: s.inputs.steps(), Warning: s.inputs.warning(), Notes: s.notes, PublishedAt: s.marks.Columns.PublishedAt, DeletesRows: deletesRows,
 	}, err
 }
 
@@ -101,8 +101,8 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 		return err
 	}
 
-	s.facts.table = o.Table
-	s.facts.partitioned = s.info.Kind == "p"
+	s.inputs.table = o.Table
+	s.inputs.partitioned = s.info.Kind == "p"
 	return nil
 }
 
@@ -110,7 +110,7 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 func (s *survey) readColumns(ctx context.Context) error {
 	o := s.outbox
 	info := s.info
-	f := &s.facts
+	f := &s.inputs
 	s.marks = *o
 	s.marks.AfterPublish = checkpoint.Mark
 
@@ -162,7 +162,7 @@ WHERE attrelid = $1 AND attname = 'published_at' AND col_description(attrelid, a
 func (s *survey) readExistingRows(ctx context.Context) error {
 	first := !state.HadRelay(ctx, s.conn, s.outbox, s.info)
 	if s.outbox.AfterPublish != checkpoint.Keep {
-		if first && s.facts.addPublishedAt != "" && s.outbox.Pending == "" {
+		if first && s.inputs.addPublishedAt != "" && s.outbox.Pending == "" {
 			s.note("No relay has run yet, and all existing rows are pending. If another publisher has sent them, set RELAY_EXISTING_ROWS=skip.")
 		}
 		return nil
@@ -212,7 +212,7 @@ func (s *survey) readPublication(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case scope.ColumnList && (s.facts.addPublishedAt != "" || s.facts.addCreatedAt != ""):
+	case scope.ColumnList && (s.inputs.addPublishedAt != "" || s.inputs.addCreatedAt != ""):
 		remove := m.Alteration(status, s.info.Version).ShowTables(m.WholeTableSQL(status.RowFilter)...)
 		return refuse("remove the list:"+remove, "publication %q has a column list, which would omit the new columns", name)
 	case scope.OtherTables || scope.OtherChanges:

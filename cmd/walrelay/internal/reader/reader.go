@@ -218,7 +218,7 @@ func (r *Reader) usedOnlyBy(column string, mappings ...string) bool {
 
 	c := r.Outbox.Columns
 	all := append([]string{c.ID, c.EventID, c.AggregateType, c.AggregateID, c.EventType, c.Topic, c.PartitionKey,
-		c.CreatedAt, c.Payload, c.Headers, r.Server.Model.Keys.Witness.Name}, r.Outbox.ExtraColumns...)
+		c.CreatedAt, c.Payload, c.Headers, r.Server.Model.Keys.SecondaryKey.Name}, r.Outbox.ExtraColumns...)
 	return uses(mappings) > 0 && uses(mappings) == uses(all)
 }
 

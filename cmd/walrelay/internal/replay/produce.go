@@ -23,7 +23,7 @@ func replayedHeader() router.Header {
 // records and skips unpublishable rows.
 func (r *Replay) producePage(stopCtx, abortCtx context.Context, src *rowSource, p *page) error {
 	// Flush on return instead of lingering: no more records follow until these are acknowledged.
-	defer r.sink.Hurry()
+	defer r.sink.SendNow()
 
 	var suspects []int
 	for i := 0; i < len(p.rows) && p.rows[i].position <= r.isolateTo; i++ {
@@ -65,7 +65,7 @@ func (r *Replay) resend(stopCtx, abortCtx context.Context, src *rowSource, p *pa
 		}
 	}
 
-	r.sink.Hurry()
+	r.sink.SendNow()
 	r.await(abortCtx, p)
 
 	failure := p.Failure()
@@ -103,7 +103,7 @@ func (r *Replay) produceOrSkip(stopCtx context.Context, src *rowSource, p *page,
 // throttle waits until the rate limit allows the next event.
 func (r *Replay) throttle(stopCtx context.Context) error {
 	if d := r.limiter.wait(time.Now()); d > 0 {
-		r.sink.Hurry()
+		r.sink.SendNow()
 		return timing.Sleep(stopCtx, d)
 	}
 	return stopCtx.Err()

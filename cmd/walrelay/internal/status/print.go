@@ -37,7 +37,7 @@ func Print(w io.Writer, s Report, note string, now time.Time) {
 		}
 
 		why := s.Why
-		if s.Phase == "standby" && (s.Led == nil || *s.Led) {
+		if s.Phase == "standby" && (s.HasLeader == nil || *s.HasLeader) {
 			why = "another relay is the leader"
 		}
 

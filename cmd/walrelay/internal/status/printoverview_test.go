@@ -19,7 +19,7 @@ func report(name string, changes ...func(*Report)) Report {
 	s := Report{Pipeline: name, Database: "shop", ProcessInfo: ProcessInfo{PID: 1}, Status: relay.Status{Ready: true, Phase: "polling"}}
 	s.Table = name
 	s.Counted = new(noon)
-	s.Led = new(true)
+	s.HasLeader = new(true)
 	s.Pending = new(int64(0))
 	s.Oldest = new(0.0)
 	for _, change := range changes {
@@ -29,7 +29,7 @@ func report(name string, changes ...func(*Report)) Report {
 }
 
 func standby(s *Report)    { s.Phase = "standby" }
-func leaderless(s *Report) { s.Led = new(false) }
+func leaderless(s *Report) { s.HasLeader = new(false) }
 func peeked(s *Report)     { s.PID, s.Phase, s.Ready, s.Reason = 0, "", false, "no relay answers" }
 func failed(s *Report) {
 	s.Phase = "failed"
@@ -58,7 +58,7 @@ func TestClassify(t *testing.T) {
 		{report("failed", failed), "failed", "2 problems: first; second"},
 		{report("unfit standby", standby, func(s *Report) { s.Ready, s.Reason = false, "no privilege" }), "not ready", "no privilege"},
 		{report("another replica leads", standby, backlog(10)), "leader elsewhere", ""},
-		{report("leader unknown", standby, func(s *Report) { s.Waits = monitor.Waits{} }), "standby", ""},
+		{report("leader unknown", standby, func(s *Report) { s.Backlog = monitor.Backlog{} }), "standby", ""},
 		{report("no replica leads", standby, leaderless, backlog(90)), "no leader", "No relay is active: nothing is published"},
 		{report("the leader hangs", standby, backlog(90)), "lagging", "The oldest row has been pending for 1m30s; another relay is the leader"},
 		{report("old count", standby, backlog(90), func(s *Report) { s.Counted = new(noon.Add(-89 * time.Second)) }), "leader elsewhere", ""},
@@ -68,7 +68,7 @@ func TestClassify(t *testing.T) {
 		{report("recovered", errorAgo(time.Hour)), "polling", ""},
 		{report("from PostgreSQL", peeked), "leader elsewhere", ""},
 		{report("from PostgreSQL, no relay", peeked, leaderless, toDo("None", "run")), "no leader", "None → run"},
-		{report("PostgreSQL refuses", peeked, func(s *Report) { s.Waits, s.Reason = monitor.Waits{}, "denied" }), "not ready", "denied"},
+		{report("PostgreSQL refuses", peeked, func(s *Report) { s.Backlog, s.Reason = monitor.Backlog{}, "denied" }), "not ready", "denied"},
 	} {
 		c.s.Classify(noon)
 		if c.s.State != c.state || c.s.Problem != c.problem {
@@ -167,13 +167,13 @@ func TestRunsAnyIgnoresTheView(t *testing.T) {
 func TestPausedTopicDoesNotHideDeadLetters(t *testing.T) {
 	paused := func(s *Report) {
 		s.PausedTopics = []string{"orders"}
-		s.Aside = []monitor.Aside{{Reason: "paused", Rows: 50_000}}
+		s.DeadLetters = []monitor.DeadLetterCount{{Reason: "paused", Rows: 50_000}}
 		toDo("Topic orders is paused", "walrelay resume --topic orders")(s)
 	}
 
 	deadLetters := func(rows int64) func(*Report) {
 		return func(s *Report) {
-			s.Aside = append(s.Aside, monitor.Aside{Reason: "poison", Rows: rows})
+			s.DeadLetters = append(s.DeadLetters, monitor.DeadLetterCount{Reason: "poison", Rows: rows})
 			toDo(fmt.Sprint(rows, " rows are dead-lettered"), "walrelay dead-letter list")(s)
 		}
 	}

@@ -50,7 +50,7 @@ func (s *Report) Classify(now time.Time) {
 		problems = append(problems, s.Last.Text)
 	}
 
-	elsewhere := s.Led != nil && *s.Led && (s.Phase == "standby" || s.Phase == "")
+	elsewhere := s.HasLeader != nil && *s.HasLeader && (s.Phase == "standby" || s.Phase == "")
 	switch {
 	case s.Phase == "failed":
 		s.State = stateFailed
@@ -59,7 +59,7 @@ func (s *Report) Classify(now time.Time) {
 	case s.Paused != nil || s.Phase == "paused":
 		s.State = statePaused
 		problems = orElse(problems, "Nothing is published until the pipeline is resumed")
-	case s.Led != nil && !*s.Led:
+	case s.HasLeader != nil && !*s.HasLeader:
 		s.State = stateNoLeader
 		problems = orElse(problems, "No relay is active: nothing is published")
 	case s.measuredLag(now) > lagLimit:
@@ -115,7 +115,7 @@ func (s *Report) slotLag() time.Duration {
 
 // deadLetters returns the number of dead letters that need an operator, unlike those of a paused topic.
 func (s *Report) deadLetters() (rows int64) {
-	for _, group := range s.Aside {
+	for _, group := range s.DeadLetters {
 		if group.Reason != string(settle.Paused) {
 			rows += group.Rows
 		}
