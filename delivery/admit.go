@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -27,8 +28,14 @@ type Admission struct {
 	StopAt pglogrepl.LSN
 }
 
+// latestSession is what Admit replaces.
+type latestSession struct {
+	admission atomic.Pointer[Admission]
+	start     StreamStart // zero if the session polls
+}
+
 // Admit is the first step of every session under the advisory lock. It calls Tables.Ensure and keeps the result,
-// forgets the state of the previous session, and clears Carried if the server or the leader has changed.
+// forgets the state of the previous session, and clears the carried rows if the server or the leader has changed.
 //
 // The Diversion and the buffer of dead letters begin later, when the session has read the dead-letter table's schema.
 func (s *Shared) Admit(ctx context.Context, conn *pgx.Conn, info table.Info) (Admission, error) {
@@ -37,34 +44,34 @@ func (s *Shared) Admit(ctx context.Context, conn *pgx.Conn, info table.Info) (Ad
 		return a, err
 	}
 
-	s.admission.Store(&a)
-	s.start = StreamStart{}
+	s.session.admission.Store(&a)
+	s.session.start = StreamStart{}
 	s.DeadLetters.forget()
 	return a, s.checkContinuity(ctx, conn, info, a.HasState)
 }
 
 // HasState returns Admission.HasState of the latest session, or true before the first. Any goroutine may call it.
 func (s *Shared) HasState() bool {
-	a := s.admission.Load()
+	a := s.session.admission.Load()
 	return a == nil || a.HasState
 }
 
 // LeavingKeep returns Admission.LeavingKeep of the latest session. Any goroutine may call it.
 func (s *Shared) LeavingKeep() bool {
-	a := s.admission.Load()
+	a := s.session.admission.Load()
 	return a != nil && a.LeavingKeep
 }
 
 // WhyNoState returns Admission.WhyNoState of the latest session.
 func (s *Shared) WhyNoState() string {
-	if a := s.admission.Load(); a != nil {
+	if a := s.session.admission.Load(); a != nil {
 		return a.WhyNoState
 	}
 	return ""
 }
 
 func (s *Shared) shardedByAggregateID() bool {
-	a := s.admission.Load()
+	a := s.session.admission.Load()
 	return a != nil && a.ShardedByAggregateID
 }
 
@@ -75,12 +82,12 @@ type StreamStart struct {
 }
 
 // SetStreamStart follows Admit in a streaming session, before that publishes rows from a table.
-func (s *Shared) SetStreamStart(start StreamStart) { s.start = start }
+func (s *Shared) SetStreamStart(start StreamStart) { s.session.start = start }
 
 // Copying returns StreamStart.Copying of the session.
-func (s *Shared) Copying() bool { return s.start.Copying }
+func (s *Shared) Copying() bool { return s.session.start.Copying }
 
 // AllowsBackgroundRetry reports whether the session may leave work to a BackgroundRetry.
 func (s *Shared) AllowsBackgroundRetry() bool {
-	return s.DeadLetters.Diversion.Enabled() && !s.start.Replays
+	return s.DeadLetters.Diversion.Enabled() && !s.session.start.Replays
 }

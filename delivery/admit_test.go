@@ -19,7 +19,7 @@ func TestAdmitForgetsThePreviousSession(t *testing.T) {
 	row := checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}
 	at := outbox.Position{LSN: 100}
 
-	s.admission.Store(&Admission{ShardedByAggregateID: true})
+	s.session.admission.Store(&Admission{ShardedByAggregateID: true})
 	s.SetStreamStart(StreamStart{Copying: true, Replays: true})
 	deadLetters.Diversion.Begin(true)
 	deadLetters.Load(settle.DeadLetterColumns{}, settle.BlockedKeys{}, Known{Unblocking: map[checkpoint.Row]outbox.Position{row: at}})

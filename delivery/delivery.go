@@ -38,19 +38,21 @@ type Shared struct {
 	Guarantee Guarantee
 	Tables    Tables
 
-	// Temporary is set for the table of walrelay compare, which has no state and no dead letters.
-	Temporary bool
-
 	// Settled is advanced by the sessions. The relay compares it between them.
 	Settled Progress
 
 	// What one session leaves to the next.
 	Leadership Leadership
 
+	Anomalies Anomalies
+
+	session latestSession
+}
+
+// Anomalies records the unusual rows that the relay has met, so that it can report them across sessions.
+type Anomalies struct {
 	Locks LockWatch
 
-	admission     atomic.Pointer[Admission] // of the latest session
-	start         StreamStart               // of the latest session; zero if that polls
 	warnedRemoved atomic.Bool
 	warnedIgnored atomic.Bool
 }

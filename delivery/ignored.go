@@ -8,7 +8,7 @@ import (
 // CountIgnored counts new rows that were not pending, and warns of the first. Any goroutine may call it.
 func (s *Shared) CountIgnored(rows int, model *table.Model) {
 	s.Metrics.Ignored.Add(float64(rows))
-	if s.warnedIgnored.Swap(true) {
+	if s.Anomalies.warnedIgnored.Swap(true) {
 		return
 	}
 

@@ -255,7 +255,7 @@ func (w *Window) Failure() error {
 // the row existed while this relay was the leader. If such a row is gone, the application deleted
 // it, not another relay.
 func (s *Shared) HandleOutcome(p checkpoint.Pending, outcome settle.Outcome, existed bool) (bool, error) {
-	s.Locks.observe(p.Row, outcome)
+	s.Anomalies.Locks.observe(p.Row, outcome)
 	switch outcome {
 	case settle.Locked, settle.Invisible:
 		return false, nil
@@ -280,7 +280,7 @@ func (s *Shared) removed(row checkpoint.Row) {
 
 // WarnOfRemoved logs, once per process, that a pending row was deleted.
 func (s *Shared) WarnOfRemoved(row checkpoint.Row) {
-	if s.warnedRemoved.CompareAndSwap(false, true) {
+	if s.Anomalies.warnedRemoved.CompareAndSwap(false, true) {
 		s.Log.Warn("the application removes rows itself, or an operator has deleted one: such rows are published from the WAL, but polling never sees "+
 			"them and they cannot be recovered if the slot is lost. With RELAY_MODE=auto, the disk guard and the fallback to polling are off for "+
 			"seven days after each deletion",

@@ -65,6 +65,7 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 
+	outbox.Temporary = o.Temporary
 	o.followPrimary(outbox)
 	outbox.Database.AfterConnect = r.auth.connected
 
@@ -181,7 +182,7 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 		tables = delivery.NoTables{}
 	}
 	src.shared = &delivery.Shared{
-		Outbox: outbox, Publisher: pub, Guarantee: src.guarantee, Tables: tables, Temporary: o.Temporary,
+		Outbox: outbox, Publisher: pub, Guarantee: src.guarantee, Tables: tables,
 		DeadLetters: src.deadLetters, Isolation: src.isolation,
 		Metrics: delivery.NewMetrics(o.Registry, src.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log,
 	}

@@ -67,7 +67,7 @@ func (s *sources) noteRouting() (own table.Routing, due bool) {
 // storeRouting stores what a leader has learned since its session began, which is normally its cluster id. It runs
 // outside the session and on another connection, so that it can neither delay nor stop publishing.
 func (s *sources) storeRouting(ctx context.Context) {
-	if !s.isLeader() || s.shared.Temporary || !s.shared.HasState() {
+	if !s.isLeader() || s.shared.Outbox.Temporary || !s.shared.HasState() {
 		return
 	}
 	own, due := s.noteRouting()

@@ -169,7 +169,7 @@ func (s *sources) verifyState(ctx context.Context, conn *pgx.Conn) error {
 
 // verifySettings checks that the relay's settings allow it to succeed the present leader.
 func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	if s.shared.Temporary {
+	if s.shared.Outbox.Temporary {
 		return nil
 	}
 
@@ -213,7 +213,7 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 
 // verifyDeadLetters checks that no dead letters wait in a table that this relay would not use.
 func (s *sources) verifyDeadLetters(ctx context.Context, conn *pgx.Conn, info table.Info) (err error) {
-	if s.shared.Temporary {
+	if s.shared.Outbox.Temporary {
 		return nil
 	}
 

@@ -34,7 +34,8 @@ func newMetrics(reg prometheus.Registerer, src *Source) *metrics {
 			func() float64 { return float64(src.Stats().SettledLSN) }),
 		gauge("walrelay_confirmed_lsn", "Last LSN confirmed to PostgreSQL, as a byte offset.", func() float64 { return float64(m.confirmed.Load()) }),
 		gauge("walrelay_streaming", "1 while the relay streams from the slot.", func() float64 { return delivery.Bit(src.State().Phase == PhaseStreaming) }),
-		gauge("walrelay_last_message_age_seconds", "Time since the last replication message from PostgreSQL.", func() float64 { return age(src.State().LastMessage) }),
+		gauge("walrelay_last_message_age_seconds", "Time since the last replication message from PostgreSQL.",
+			func() float64 { return age(src.State().LastMessage) }),
 	)
 
 	return m

@@ -89,7 +89,7 @@ func (su *startup) open(ctx context.Context) (err error) {
 func (su *startup) readFormerDeadLetters(ctx context.Context) error {
 	deadLetters := su.shared.DeadLetters
 	store := deadletter.For(su.outbox)
-	if deadLetters.Buffer != nil || su.shared.Temporary {
+	if deadLetters.Buffer != nil || su.shared.Outbox.Temporary {
 		return nil
 	}
 	deadLetters.ClearFormer()

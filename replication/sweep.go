@@ -174,7 +174,7 @@ func (st *settling) publishMissed(missed []string) error {
 
 func (st *settling) newSweep() *sweep {
 	switch {
-	case st.shared.Temporary, !st.source.settles():
+	case st.shared.Outbox.Temporary, !st.source.settles():
 		return nil
 	case st.source.sweep > 0:
 		return &sweep{session: st, interval: st.source.sweep}

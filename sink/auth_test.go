@@ -47,17 +47,18 @@ func TestSecurityIsValidated(t *testing.T) {
 		"file without tls":    {tls: auth.TLSConfig{CAFile: text}, want: []string{"KAFKA_TLS_CA_FILE has no effect without KAFKA_TLS=true"}},
 		"missing key":         {tls: auth.TLSConfig{Enabled: true, CertFile: text}, want: []string{"KAFKA_TLS_KEY_FILE is not set"}},
 		"missing certificate": {tls: auth.TLSConfig{Enabled: true, KeyFile: text}, want: []string{"KAFKA_TLS_CERT_FILE is not set"}},
-		"no such file":        {tls: auth.TLSConfig{Enabled: true, CAFile: "/nowhere/ca"}, want: []string{"KAFKA_TLS_CA_FILE: the file cannot be read: no such file"}},
-		"no certificates":     {tls: auth.TLSConfig{Enabled: true, CAFile: text}, want: []string{"contains no PEM certificate"}},
-		"invalid pair":        {tls: auth.TLSConfig{Enabled: true, CertFile: text, KeyFile: text}, want: []string{"KAFKA_TLS_KEY_FILE: " + text + " contains no"}},
-		"no verification":     {tls: auth.TLSConfig{Enabled: true, Verify: "none"}, want: []string{`KAFKA_TLS_VERIFY: "none" is unknown`}},
-		"any public CA":       {tls: auth.TLSConfig{Enabled: true, Verify: "ca"}, want: []string{"KAFKA_TLS_VERIFY=ca needs KAFKA_TLS_CA_FILE"}},
-		"missing keytab":      {sasl: auth.SASLConfig{Mechanism: "GSSAPI"}, want: []string{"KAFKA_SASL_KERBEROS_KEYTAB_FILE is not set"}},
-		"keytab alone":        {sasl: auth.SASLConfig{Kerberos: auth.KerberosConfig{KeytabFile: text}}, want: []string{"KEYTAB_FILE has no effect"}},
-		"encrypted key":       {tls: auth.TLSConfig{Enabled: true, CertFile: text, KeyFile: encrypted}, want: []string{"openssl pkey -in " + encrypted}},
-		"old version":         {tls: auth.TLSConfig{Enabled: true, MinVersion: "1.1"}, want: []string{`KAFKA_TLS_MIN_VERSION: "1.1" is unknown`}},
-		"unknown mechanism":   {sasl: auth.SASLConfig{Mechanism: "plain", Username: "u"}, want: []string{`KAFKA_SASL_MECHANISM: "plain" is unknown: use PLAIN`}},
-		"mechanism alone":     {sasl: auth.SASLConfig{Mechanism: "PLAIN"}, want: []string{"KAFKA_SASL_USERNAME is not set", "KAFKA_SASL_PASSWORD is not set"}},
+		"no such file": {tls: auth.TLSConfig{Enabled: true, CAFile: "/nowhere/ca"},
+			want: []string{"KAFKA_TLS_CA_FILE: the file cannot be read: no such file"}},
+		"no certificates":   {tls: auth.TLSConfig{Enabled: true, CAFile: text}, want: []string{"contains no PEM certificate"}},
+		"invalid pair":      {tls: auth.TLSConfig{Enabled: true, CertFile: text, KeyFile: text}, want: []string{"KAFKA_TLS_KEY_FILE: " + text + " contains no"}},
+		"no verification":   {tls: auth.TLSConfig{Enabled: true, Verify: "none"}, want: []string{`KAFKA_TLS_VERIFY: "none" is unknown`}},
+		"any public CA":     {tls: auth.TLSConfig{Enabled: true, Verify: "ca"}, want: []string{"KAFKA_TLS_VERIFY=ca needs KAFKA_TLS_CA_FILE"}},
+		"missing keytab":    {sasl: auth.SASLConfig{Mechanism: "GSSAPI"}, want: []string{"KAFKA_SASL_KERBEROS_KEYTAB_FILE is not set"}},
+		"keytab alone":      {sasl: auth.SASLConfig{Kerberos: auth.KerberosConfig{KeytabFile: text}}, want: []string{"KEYTAB_FILE has no effect"}},
+		"encrypted key":     {tls: auth.TLSConfig{Enabled: true, CertFile: text, KeyFile: encrypted}, want: []string{"openssl pkey -in " + encrypted}},
+		"old version":       {tls: auth.TLSConfig{Enabled: true, MinVersion: "1.1"}, want: []string{`KAFKA_TLS_MIN_VERSION: "1.1" is unknown`}},
+		"unknown mechanism": {sasl: auth.SASLConfig{Mechanism: "plain", Username: "u"}, want: []string{`KAFKA_SASL_MECHANISM: "plain" is unknown: use PLAIN`}},
+		"mechanism alone":   {sasl: auth.SASLConfig{Mechanism: "PLAIN"}, want: []string{"KAFKA_SASL_USERNAME is not set", "KAFKA_SASL_PASSWORD is not set"}},
 		"user alone": {sasl: auth.SASLConfig{Username: "u", Password: secretOf("x")},
 			want: []string{"KAFKA_SASL_USERNAME has no effect", "KAFKA_SASL_PASSWORD has no effect"}},
 		"user with a token": {sasl: auth.SASLConfig{Mechanism: "OAUTHBEARER", Username: "u", OAuth: auth.OAuthConfig{Token: secretOf("x")}},
@@ -112,7 +113,8 @@ func TestWarningsAboutClearText(t *testing.T) {
 
 func TestSecretsAreRedacted(t *testing.T) {
 	cfg := Config{
-		SASL: auth.SASLConfig{Mechanism: "PLAIN", Password: secretOf("hunter22"), OAuth: auth.OAuthConfig{Token: secretOf("hunter22"), ClientSecret: secretOf("hunter22")}},
+		SASL: auth.SASLConfig{Mechanism: "PLAIN", Password: secretOf("hunter22"),
+			OAuth: auth.OAuthConfig{Token: secretOf("hunter22"), ClientSecret: secretOf("hunter22")}},
 	}
 
 	var out bytes.Buffer

@@ -123,7 +123,8 @@ Exit codes:
 
 	addSection(root, "Everyday commands", migrate.Command(), doctor.Command(), runCommand(), status.Command(), deadletters.Command(), configCommand())
 	addSection(root, "Evaluating and migrating", demoCommand(), compareCommand(), inspect.Command(), importer.Command())
-	addSection(root, "Maintenance and recovery", audit.Command(), replay.Command(), deadletters.PauseCommand(), deadletters.ResumeCommand(), slots.Command(), slots.ReshardCommand())
+	addSection(root, "Maintenance and recovery", audit.Command(), replay.Command(), deadletters.PauseCommand(), deadletters.ResumeCommand(),
+		slots.Command(), slots.ReshardCommand())
 	root.AddCommand(tracedCommand(), status.LogLevelCommand(), status.HealthcheckCommand(), versionCommand())
 	root.CompletionOptions.HiddenDefaultCmd = true
 

@@ -140,7 +140,7 @@ func (rt *Retrier) Complete(ctx context.Context, conn *pgx.Conn, info table.Info
 
 // checkUnused refuses to run without the dead-letter table while dead letters wait there.
 func (rt *Retrier) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
-	if rt.shared.Temporary {
+	if rt.shared.Outbox.Temporary {
 		return nil // a temporary table has no dead letters
 	}
 

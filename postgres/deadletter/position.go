@@ -79,7 +79,8 @@ func (st Store) CheckLastPosition(ctx context.Context, conn *pgx.Conn, log *slog
 	name := st.outbox.Table.DeadLetters()
 	var deadLetter int64
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:last-beyond */
-SELECT letter FROM (SELECT letter, letter_position FROM %s ORDER BY letter DESC LIMIT 1) l WHERE %s`, name.SQL()+st.whereInShard(), beyondWALSQL)).Scan(&deadLetter)
+SELECT letter FROM (SELECT letter, letter_position FROM %s ORDER BY letter DESC LIMIT 1) l WHERE %s`,
+		name.SQL()+st.whereInShard(), beyondWALSQL)).Scan(&deadLetter)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
 		return nil // ReadSchema reports a missing or unusable table

@@ -104,7 +104,8 @@ func TestRequests(t *testing.T) {
 		// A dead letter that is reopened or completed after the selection gets no request.
 		const swap = "UPDATE outbox_dead_letter SET letter_done_at = CASE id WHEN 4 THEN now() END"
 		r.check(t, []example{{want: "retry"}, {deadLetter: behind}, {deadLetter: done}, {}}, request(deadletter.Retry, deadletter.Filter{}, swap))
-		r.check(t, []example{{want: "discard"}, {deadLetter: behind, want: "discard"}, {deadLetter: done}, {}}, request(deadletter.Discard, deadletter.Filter{}, swap))
+		r.check(t, []example{{want: "discard"}, {deadLetter: behind, want: "discard"}, {deadLetter: done}, {}},
+			request(deadletter.Discard, deadletter.Filter{}, swap))
 	})
 
 	t.Run("filters", func(t *testing.T) {
@@ -121,7 +122,8 @@ func TestRequests(t *testing.T) {
 			{Codes: []string{"size"}},
 			{Since: day(2), Until: day(3)},
 		} {
-			r.check(t, []example{{deadLetter: first, want: "discard"}, {deadLetter: "letter_held_at = '2001-01-01 00:00Z'"}, {deadLetter: "letter_held_at = '2001-01-03 00:00Z'"}},
+			r.check(t, []example{{deadLetter: first, want: "discard"}, {deadLetter: "letter_held_at = '2001-01-01 00:00Z'"},
+				{deadLetter: "letter_held_at = '2001-01-03 00:00Z'"}},
 				request(deadletter.Discard, f, ""))
 		}
 	})

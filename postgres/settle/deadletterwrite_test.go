@@ -127,7 +127,8 @@ func TestRedeliveredDeadLettersAreNotDuplicated(t *testing.T) {
 		x.deadLetters = nil // simulate a restart
 		x.deadLetter("a", "b", "discarded")
 		x.settle("a", "b", "discarded")
-		x.expect([]string{"a", "b", "discarded"}, map[checkpoint.AfterPublish][]Outcome{checkpoint.Mark: {Marked, Marked, Marked}, checkpoint.Delete: {Removed, Removed, Touched}}[after]...)
+		want := map[checkpoint.AfterPublish][]Outcome{checkpoint.Mark: {Marked, Marked, Marked}, checkpoint.Delete: {Removed, Removed, Touched}}
+		x.expect([]string{"a", "b", "discarded"}, want[after]...)
 		x.expectDeadLetters("a b")
 	}
 }

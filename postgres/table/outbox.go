@@ -30,6 +30,9 @@ type Outbox struct {
 	// AfterPublish needs, such as a privilege or a column for marking.
 	ReadOnly bool
 
+	// Temporary is set for the table of walrelay compare, which has no state and no dead letters.
+	Temporary bool
+
 	Names StreamNames // resolved by Describe; the publication's row filter applies in every mode
 
 	MessagePrefix     string // REPLICATION_MESSAGE_PREFIX

@@ -138,7 +138,8 @@ func (s *Start) Complete(ctx context.Context, lookup Lookup) (*Overlap, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Overlap{lifecycle: s.lifecycle, info: s.info, lookup: lookup, covered: covered, snapshot: s.stored.Snapshot, delivered: s.record.Confirmed, gap: s.gap}, nil
+	return &Overlap{lifecycle: s.lifecycle, info: s.info, lookup: lookup, covered: covered,
+		snapshot: s.stored.Snapshot, delivered: s.record.Confirmed, gap: s.gap}, nil
 }
 
 var errSlotMoved = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was moved before streaming started"}

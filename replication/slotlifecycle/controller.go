@@ -104,69 +104,71 @@ type lastStream struct {
 
 // New returns a Controller and registers its metrics. It opens no connection.
 func New(o Options) *Controller {
-	k := &Controller{
+	ctl := &Controller{
 		outbox: o.Shared.Outbox, shared: o.Shared, log: o.Shared.Log, stateTable: state.For(o.Shared.Outbox),
 		tableRemoved: o.TableRemoved, existingRows: o.ExistingRows, mayPoll: o.MayPoll, gaps: newGapCounter(o.Registry),
 	}
-	k.slots = &slot.Manager{
-		Outbox: k.outbox, Names: o.Names, MaxRetainedWAL: o.MaxRetainedWAL, Failover: o.Failover, Log: k.log,
-		Shows: k.shows, OnClock: func(before, server, after time.Time) { k.clock.Observe(k.log, before, server, after) },
+	ctl.slots = &slot.Manager{
+		Outbox: ctl.outbox, Names: o.Names, MaxRetainedWAL: o.MaxRetainedWAL, Failover: o.Failover, Log: ctl.log,
+		Shows: ctl.shows, OnClock: func(before, server, after time.Time) { ctl.clock.Observe(ctl.log, before, server, after) },
 	}
 
-	k.polled.shared = k.shared
-	k.polled.stateTable = k.stateTable
-	k.lastStatus.Store(new(slot.Status))
-	return k
+	ctl.polled.shared = ctl.shared
+	ctl.polled.stateTable = ctl.stateTable
+	ctl.lastStatus.Store(new(slot.Status))
+	return ctl
 }
 
 // Process identifies this process in walrelay_state.
-func (k *Controller) Process() state.Process { return k.shared.Leadership.Process() }
+func (ctl *Controller) Process() state.Process { return ctl.shared.Leadership.Process() }
 
 // StreamName identifies the stream that stored progress belongs to.
-func (k *Controller) StreamName() string { return k.slots.Names.Stream() + k.stateTable.StreamSuffix() }
+func (ctl *Controller) StreamName() string {
+	return ctl.slots.Names.Stream() + ctl.stateTable.StreamSuffix()
+}
 
 // Clock returns PostgreSQL's clock, which every check of the slot reads.
-func (k *Controller) Clock() *postgres.Clock { return &k.clock }
+func (ctl *Controller) Clock() *postgres.Clock { return &ctl.clock }
 
 // Polled returns the record of the polled rows that the slot will replay.
-func (k *Controller) Polled() *Polled { return &k.polled }
+func (ctl *Controller) Polled() *Polled { return &ctl.polled }
 
 // LastStatus returns the slot status that a streaming session read last. over is why the slot retains
 // too much WAL, or empty.
-func (k *Controller) LastStatus() (status slot.Status, over string) {
-	status = *k.lastStatus.Load()
-	return status, k.slots.OverLimit(status)
+func (ctl *Controller) LastStatus() (status slot.Status, over string) {
+	status = *ctl.lastStatus.Load()
+	return status, ctl.slots.OverLimit(status)
 }
 
 // Streamed reports whether this process has streamed since the last call of ForgetStream.
-func (k *Controller) Streamed() bool { return k.last.streamed }
+func (ctl *Controller) Streamed() bool { return ctl.last.streamed }
 
 // ForgetStream makes the next session accept a missing slot, as that of a new process would.
-func (k *Controller) ForgetStream() { k.last.streamed = false }
+func (ctl *Controller) ForgetStream() { ctl.last.streamed = false }
 
-func (k *Controller) shows() state.Shows {
-	return state.TableShows(k.outbox.AfterPublish, k.shared.LeavingKeep(), k.deletedAt.Load() != 0)
+func (ctl *Controller) shows() state.Shows {
+	return state.TableShows(ctl.outbox.AfterPublish, ctl.shared.LeavingKeep(), ctl.deletedAt.Load() != 0)
 }
 
 // settles reports whether the table shows which of its rows are published, even if the slot is lost.
-func (k *Controller) settles() bool { return k.shows() != state.ShowsNothing }
+func (ctl *Controller) settles() bool { return ctl.shows() != state.ShowsNothing }
 
 // AwaitWriters waits until the write transactions that are running have ended, and fails if that takes long.
-func (k *Controller) AwaitWriters(ctx context.Context, conn *pgx.Conn) error {
-	return k.slots.AwaitWriters(ctx, conn)
+func (ctl *Controller) AwaitWriters(ctx context.Context, conn *pgx.Conn) error {
+	return ctl.slots.AwaitWriters(ctx, conn)
 }
 
 // SkipCost describes what skipping the slot's WAL does to the unpublished events.
-func (k *Controller) SkipCost() string { return k.slots.SkipCost() }
+func (ctl *Controller) SkipCost() string { return ctl.slots.SkipCost() }
 
 // Inspect describes the table and verifies that the server can stream it.
-func (k *Controller) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
-	info, err := k.outbox.Inspect(ctx, conn)
+func (ctl *Controller) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
+	info, err := ctl.outbox.Inspect(ctx, conn)
 	if err != nil {
 		return info, err
 	}
 
-	if err := cmp.Or(k.outbox.CheckStreamable(info), k.outbox.CheckRowFilters(info)); err != nil {
+	if err := cmp.Or(ctl.outbox.CheckStreamable(info), ctl.outbox.CheckRowFilters(info)); err != nil {
 		return info, err
 	}
 
@@ -182,9 +184,9 @@ func (k *Controller) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, e
 }
 
 // withSlot calls f with a new connection and the current state of the slot.
-func (k *Controller) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slot.Status) error) error {
-	return k.outbox.WithConn(ctx, func(sql *pgx.Conn, info table.Info) error {
-		status, err := k.slots.Status(ctx, sql)
+func (ctl *Controller) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slot.Status) error) error {
+	return ctl.outbox.WithConn(ctx, func(sql *pgx.Conn, info table.Info) error {
+		status, err := ctl.slots.Status(ctx, sql)
 		if err != nil {
 			return err
 		}
@@ -193,9 +195,9 @@ func (k *Controller) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info,
 }
 
 // StorePolled implements batch.PolledRows.
-func (k *Controller) StorePolled(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
-	return k.polled.Store(ctx, conn, rows)
+func (ctl *Controller) StorePolled(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
+	return ctl.polled.Store(ctx, conn, rows)
 }
 
 // PolledRowDeleted implements batch.PolledRows.
-func (k *Controller) PolledRowDeleted() { k.ObserveDeletes(true) }
+func (ctl *Controller) PolledRowDeleted() { ctl.ObserveDeletes(true) }

@@ -65,8 +65,8 @@ func (c *crashes) observeServer(statsReset string, timeline int32) {
 }
 
 // StreamEnded records how far a stream has read, and the error that has ended it, if any.
-func (k *Controller) StreamEnded(reached pglogrepl.LSN, err error) {
-	c := &k.crashes
+func (ctl *Controller) StreamEnded(reached pglogrepl.LSN, err error) {
+	c := &ctl.crashes
 	if reached > c.furthest {
 		c.furthest = reached
 		c.count = 0
@@ -88,18 +88,18 @@ func (s *Start) detectCrash(ctx context.Context, timeline int32) {
 }
 
 // CheckCrashes returns a *postgres.ModeError if the stream must still wait after repeated crashes. It is for a relay that polls.
-func (k *Controller) CheckCrashes(ctx context.Context) error {
-	if k.crashError() == nil {
+func (ctl *Controller) CheckCrashes(ctx context.Context) error {
+	if ctl.crashError() == nil {
 		return nil
 	}
-	return k.withSlot(ctx, func(_ *pgx.Conn, info table.Info, status slot.Status) error {
-		k.crashes.observeSlot(status, info)
-		return k.crashError()
+	return ctl.withSlot(ctx, func(_ *pgx.Conn, info table.Info, status slot.Status) error {
+		ctl.crashes.observeSlot(status, info)
+		return ctl.crashError()
 	})
 }
 
-func (k *Controller) crashError() error {
-	c := &k.crashes
+func (ctl *Controller) crashError() error {
+	c := &ctl.crashes
 	if !time.Now().Before(c.retryAt) {
 		return nil
 	}

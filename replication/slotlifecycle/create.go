@@ -29,7 +29,7 @@ const (
 // createSlot is the only function that creates the slot. The publication must exist, because a slot
 // cannot decode WAL that predates its publication. If check is set, repl must be in a new transaction,
 // and check runs in the slot's initial snapshot.
-func (k *Controller) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, check func(context.Context) error) error {
+func (ctl *Controller) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, check func(context.Context) error) error {
 	snapshot := "NOEXPORT_SNAPSHOT"
 	option := "nothing"
 	if check != nil {
@@ -37,7 +37,7 @@ func (k *Controller) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn
 		option = "use"
 	}
 
-	if err := k.slots.Create(ctx, sql, repl, info, snapshot, option); err != nil {
+	if err := ctl.slots.Create(ctx, sql, repl, info, snapshot, option); err != nil {
 		return err
 	}
 
@@ -47,13 +47,13 @@ func (k *Controller) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn
 		}
 	}
 
-	k.log.Info("slot created", "slot", k.outbox.Names.Slot())
+	ctl.log.Info("slot created", "slot", ctl.outbox.Names.Slot())
 	return nil
 }
 
 // connectReplication opens a connection for createSlot, outside a streaming session.
-func (k *Controller) connectReplication(ctx context.Context) (*pgconn.PgConn, error) {
-	return postgres.ConnectReplication(ctx, k.outbox.Database, senderTimeout, k.log)
+func (ctl *Controller) connectReplication(ctx context.Context) (*pgconn.PgConn, error) {
+	return postgres.ConnectReplication(ctx, ctl.outbox.Database, senderTimeout, ctl.log)
 }
 
 // createAndStream creates the slot, and the publication if it is missing. It fails if the table has
@@ -170,7 +170,7 @@ func (s *Start) pendingRowsError(n int) error {
 
 	remedy := settle + "then start walrelay again"
 	switch migrate := "run " + s.outbox.Command("migrate up"); {
-	case s.shared.Temporary:
+	case s.shared.Outbox.Temporary:
 	case s.lifecycle.settles():
 		remedy = migrate + ", which lets a relay publish them first unless it has RELAY_EXISTING_ROWS=skip; or " + remedy
 	default: // the next relay takes this for a first start, at which it skips existing rows by default
@@ -187,15 +187,15 @@ func (s *Start) pendingRowsError(n int) error {
 
 // recreate replaces a dropped or invalidated slot. The caller must have stored an open WAL gap in
 // walrelay_state, so that no session assumes that the new slot has all pending rows.
-func (k *Controller) recreate(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, status slot.Status) error {
-	k.log.Warn("the slot is gone or invalidated, and the table cannot replace the WAL: creating a new slot at once", "slot", k.outbox.Names.Slot())
-	if err := k.dropLost(ctx, sql); err != nil {
+func (ctl *Controller) recreate(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, status slot.Status) error {
+	ctl.log.Warn("the slot is gone or invalidated, and the table cannot replace the WAL: creating a new slot at once", "slot", ctl.outbox.Names.Slot())
+	if err := ctl.dropLost(ctx, sql); err != nil {
 		return err
 	}
-	if err := k.slots.EnsurePublication(ctx, sql, status, info); err != nil {
+	if err := ctl.slots.EnsurePublication(ctx, sql, status, info); err != nil {
 		return err
 	}
 
-	k.polled.start(status.Current)
-	return k.createSlot(ctx, sql, repl, info, nil)
+	ctl.polled.start(status.Current)
+	return ctl.createSlot(ctx, sql, repl, info, nil)
 }

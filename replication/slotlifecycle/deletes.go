@@ -22,16 +22,16 @@ const deletesMemory = 7 * 24 * time.Hour
 // WALOnly reports whether events that the stream misses cannot be recovered from the table: with
 // RELAY_AFTER_PUBLISH=keep, or if the application is known to delete rows before they are
 // published.
-func (k *Controller) WALOnly() bool { return k.shows() != state.ShowsAll }
+func (ctl *Controller) WALOnly() bool { return ctl.shows() != state.ShowsAll }
 
 // ObserveDeletes records whether the application was seen to delete an unpublished row, which makes
 // WALOnly true. That does not expire while the slot is over its limit, because the rest of the
 // backlog may contain deleted rows.
-func (k *Controller) ObserveDeletes(deleted bool) {
+func (ctl *Controller) ObserveDeletes(deleted bool) {
 	if deleted {
-		k.deletedAt.Store(time.Now().Unix())
-	} else if at := k.deletedAt.Load(); at != 0 && isExpired(at) && k.slots.OverLimit(*k.lastStatus.Load()) == "" {
-		k.deletedAt.Store(0)
+		ctl.deletedAt.Store(time.Now().Unix())
+	} else if at := ctl.deletedAt.Load(); at != 0 && isExpired(at) && ctl.slots.OverLimit(*ctl.lastStatus.Load()) == "" {
+		ctl.deletedAt.Store(0)
 	}
 }
 
@@ -39,27 +39,27 @@ func isExpired(deletedAt int64) bool { return time.Since(time.Unix(deletedAt, 0)
 
 // recallDeletes adopts the deletes that are stored for any shard of the table. It must precede every
 // decision to give up WAL, because this process may never have streamed.
-func (k *Controller) recallDeletes(ctx context.Context, sql *pgx.Conn) error {
-	for _, id := range shard.All(k.outbox.Shard.Count) {
-		record, _, err := k.stateTable.Shard(id).ReadSlot(ctx, sql)
+func (ctl *Controller) recallDeletes(ctx context.Context, sql *pgx.Conn) error {
+	for _, id := range shard.All(ctl.outbox.Shard.Count) {
+		record, _, err := ctl.stateTable.Shard(id).ReadSlot(ctx, sql)
 		if err != nil {
 			return err
 		}
-		own := k.outbox.Shard.Whole() || id == k.outbox.Shard
-		if record.DeletedAt > k.deletedAt.Load() && (own || !isExpired(record.DeletedAt)) { // an idle shard never clears its record
-			k.deletedAt.Store(record.DeletedAt)
+		own := ctl.outbox.Shard.Whole() || id == ctl.outbox.Shard
+		if record.DeletedAt > ctl.deletedAt.Load() && (own || !isExpired(record.DeletedAt)) { // an idle shard never clears its record
+			ctl.deletedAt.Store(record.DeletedAt)
 		}
 	}
 	return nil
 }
 
 // storeDeletes adds the observed deletes to the slot's record while no stream writes it.
-func (k *Controller) storeDeletes(ctx context.Context, sql *pgx.Conn, info table.Info) error {
-	if k.deletedAt.Load() == 0 {
+func (ctl *Controller) storeDeletes(ctx context.Context, sql *pgx.Conn, info table.Info) error {
+	if ctl.deletedAt.Load() == 0 {
 		return nil
 	}
 
-	record, _, err := k.stateTable.ReadSlot(ctx, sql)
+	record, _, err := ctl.stateTable.ReadSlot(ctx, sql)
 	if err != nil {
 		return err
 	}
@@ -67,8 +67,8 @@ func (k *Controller) storeDeletes(ctx context.Context, sql *pgx.Conn, info table
 		return nil
 	}
 
-	record.DeletedAt = k.deletedAt.Load()
-	_, err = k.stateTable.WriteSlot(ctx, sql, info, record)
+	record.DeletedAt = ctl.deletedAt.Load()
+	_, err = ctl.stateTable.WriteSlot(ctx, sql, info, record)
 	if errors.Is(err, state.ErrLocked) {
 		return nil // the next check tries again
 	}

@@ -27,7 +27,7 @@ func TestDiskGuardRecallsTheDeletesThatAnotherRelayHasSeen(t *testing.T) {
 		"fallback":         (*Controller).Abandon,
 		"handover":         (*Controller).Prepare,
 		"without the lock": (*Controller).guardIfNoLeader,
-		"periodic":         func(k *Controller, ctx context.Context) error { _, err := k.guard(ctx); return err },
+		"periodic":         func(ctl *Controller, ctx context.Context) error { _, err := ctl.guard(ctx); return err },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -25,24 +25,24 @@ const (
 // MustWait returns why the relay should retry streaming instead of polling, or "". It waits only for
 // an intact slot. Polling would publish newer events before those whose rows were deleted, and would not
 // wait for standbys. With an error, the reason is the one that was known before.
-func (k *Controller) MustWait(ctx context.Context) (why string, err error) {
-	err = k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
+func (ctl *Controller) MustWait(ctx context.Context) (why string, err error) {
+	err = ctl.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
 		if !status.Usable(info) || !status.Publishes() || len(status.MissingColumns) > 0 {
 			return nil
 		}
 
-		if err := k.slots.Owner().Verify(ctx, sql, k.outbox.Names.Slot()); err != nil {
+		if err := ctl.slots.Owner().Verify(ctx, sql, ctl.outbox.Names.Slot()); err != nil {
 			return ignoreForeign(err)
 		}
 
 		// If walrelay_state is unreadable, rely on the deletes that this process has seen. Polling
 		// by mistake does not drop the slot, so its events can still be streamed later.
-		_ = k.recallDeletes(ctx, sql)
-		why = k.guardInputs(status).whyNotPoll()
+		_ = ctl.recallDeletes(ctx, sql)
+		why = ctl.guardInputs(status).whyNotPoll()
 		return nil
 	})
 	if err != nil {
-		why = k.guardInputs(*k.lastStatus.Load()).whyNotPoll()
+		why = ctl.guardInputs(*ctl.lastStatus.Load()).whyNotPoll()
 	}
 	return why, err
 }
@@ -50,10 +50,10 @@ func (k *Controller) MustWait(ctx context.Context) (why string, err error) {
 // Abandon switches the table to polling and, if the disk guard still demands it, drops the slot and reports
 // the gap. It does not wait for Kafka, because the server's disk is at risk. It does nothing if another relay
 // has become leader.
-func (k *Controller) Abandon(ctx context.Context) error {
-	return k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
+func (ctl *Controller) Abandon(ctx context.Context) error {
+	return ctl.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
 		for deadline := time.Now().Add(lockTimeout); ; {
-			won, err := leader.New(sql.PgConn(), info.TableOID, k.outbox.Shard).TryAcquire(ctx)
+			won, err := leader.New(sql.PgConn(), info.TableOID, ctl.outbox.Shard).TryAcquire(ctx)
 			if won {
 				break
 			}
@@ -69,66 +69,66 @@ func (k *Controller) Abandon(ctx context.Context) error {
 			}
 		}
 
-		if err := k.stateTable.WriteState(ctx, sql.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
+		if err := ctl.stateTable.WriteState(ctx, sql.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
 			return err
 		}
 
-		_, err := k.discardIfReplaceable(ctx, sql, info, status)
+		_, err := ctl.discardIfReplaceable(ctx, sql, info, status)
 		return err
 	})
 }
 
 // CanResume reports whether a stream can continue without polling first: the slot is usable, and no
 // open gap awaits recovery from the table.
-func (k *Controller) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
-	status, err := k.slots.Status(ctx, sql)
+func (ctl *Controller) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
+	status, err := ctl.slots.Status(ctx, sql)
 	usable := status.Slot && !status.Lost()
 	if err != nil {
 		return usable, err
 	}
-	if !usable || !k.settles() {
+	if !usable || !ctl.settles() {
 		return usable, nil
 	}
-	_, gap, err := k.stateTable.ReadSlot(ctx, sql)
+	_, gap, err := ctl.stateTable.ReadSlot(ctx, sql)
 	return !gap.Open, err
 }
 
 // BeginPolling checks for a WAL gap and starts to record the published rows, so that a later stream
 // can skip them. conn holds the advisory lock, and phase is the one stored in walrelay_state.
 // streamed lists rows that the last stream of this process has published.
-func (k *Controller) BeginPolling(ctx context.Context, conn *pgx.Conn, info table.Info, phase state.Phase, streamed []checkpoint.Pending) error {
-	status, err := k.slots.Status(ctx, conn)
+func (ctl *Controller) BeginPolling(ctx context.Context, conn *pgx.Conn, info table.Info, phase state.Phase, streamed []checkpoint.Pending) error {
+	status, err := ctl.slots.Status(ctx, conn)
 	if err != nil {
 		return err
 	}
 
-	k.observePublication(status)
-	k.polled.setGeneration(info)
-	if _, _, err := k.detectGap(ctx, conn, info, status, phase); err != nil {
+	ctl.observePublication(status)
+	ctl.polled.setGeneration(info)
+	if _, _, err := ctl.detectGap(ctx, conn, info, status, phase); err != nil {
 		return err
 	}
 
 	if !status.Usable(info) {
-		k.polled.target.Store(nil) // no slot will replay these rows
-		return k.polled.claim(ctx, conn, info.TableOID, 0)
+		ctl.polled.target.Store(nil) // no slot will replay these rows
+		return ctl.polled.claim(ctx, conn, info.TableOID, 0)
 	}
 
 	var from pglogrepl.LSN
 	if phase == state.Streaming { // the slot may have collected rows since the last stream ended
-		from, err = k.firstUnpublished(ctx, conn, info, status)
+		from, err = ctl.firstUnpublished(ctx, conn, info, status)
 		if err != nil {
 			return err
 		}
-		k.polled.endStream(status.Current)
+		ctl.polled.endStream(status.Current)
 	}
 
-	if err := k.polled.claim(ctx, conn, info.TableOID, from); err != nil {
+	if err := ctl.polled.claim(ctx, conn, info.TableOID, from); err != nil {
 		return err
 	}
 
-	k.polled.start(from)
+	ctl.polled.start(from)
 	for _, p := range streamed {
-		k.polled.add(p.Row)
+		ctl.polled.add(p.Row)
 	}
 
 	return nil
@@ -136,14 +136,14 @@ func (k *Controller) BeginPolling(ctx context.Context, conn *pgx.Conn, info tabl
 
 // firstUnpublished returns an LSN after every commit that a stream or an earlier handover has
 // published. Without stored progress, that is the end of the WAL.
-func (k *Controller) firstUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (pglogrepl.LSN, error) {
-	progress, err := k.stateTable.ReadProgress(ctx, sql, info, k.StreamName())
+func (ctl *Controller) firstUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (pglogrepl.LSN, error) {
+	progress, err := ctl.stateTable.ReadProgress(ctx, sql, info, ctl.StreamName())
 	if err != nil {
 		return status.Current, err
 	}
 	if !progress.Process.RecordsSlot() {
 		return status.Current, nil
 	}
-	stored, err := k.stateTable.Read(ctx, sql, info)
+	stored, err := ctl.stateTable.Read(ctx, sql, info)
 	return min(status.Current, max(status.ConfirmedFlush, stored.Until, max(progress.Settled.LSN, progress.Published.LSN)+1)), err
 }

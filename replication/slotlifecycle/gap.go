@@ -68,27 +68,28 @@ func (s *Start) checkContinuity(ctx context.Context, status slot.Status) (_ slot
 // detectGap compares the slot with the position stored in walrelay_state, and records a gap if the
 // stream will miss part of the WAL. It returns the stored slot record and the last gap. The relay
 // must be the leader.
-func (k *Controller) detectGap(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, phase state.Phase) (state.SlotRecord, state.Gap, error) {
-	record, gap, err := k.stateTable.ReadSlot(ctx, conn)
+func (ctl *Controller) detectGap(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status,
+	phase state.Phase) (state.SlotRecord, state.Gap, error) {
+	record, gap, err := ctl.stateTable.ReadSlot(ctx, conn)
 	if err != nil {
 		return record, gap, err
 	}
 
-	if err := k.slots.CheckNames(ctx, conn, info, record); err != nil {
+	if err := ctl.slots.CheckNames(ctx, conn, info, record); err != nil {
 		return record, gap, err
 	}
 
-	k.deletedAt.Store(max(k.deletedAt.Load(), record.DeletedAt))
-	k.settledLSN.Store(uint64(record.Confirmed))
-	k.polled.setTarget(info, record.Confirmed)
+	ctl.deletedAt.Store(max(ctl.deletedAt.Load(), record.DeletedAt))
+	ctl.settledLSN.Store(uint64(record.Confirmed))
+	ctl.polled.setTarget(info, record.Confirmed)
 
 	streamed := record.Slot != "" || phase == state.Streaming || phase == state.Copying
-	streamed = streamed || k.last.streamed && !status.Usable(info) // a restore may have removed the record
+	streamed = streamed || ctl.last.streamed && !status.Usable(info) // a restore may have removed the record
 	awaitsFirstStream := record.Publication.Version.Name != "" && status.Usable(info)
 
-	if gap.Open && !gap.WALOnly && phase == state.Streaming && !k.settles() {
+	if gap.Open && !gap.WALOnly && phase == state.Streaming && !ctl.settles() {
 		// A relay that marks has found the gap, but was replaced before it polled. This one cannot poll in its place.
-		gap, err = k.openGap(ctx, conn, info, gap)
+		gap, err = ctl.openGap(ctx, conn, info, gap)
 		return record, gap, err
 	}
 
@@ -109,25 +110,25 @@ func (k *Controller) detectGap(ctx context.Context, conn *pgx.Conn, info table.I
 		found.Cause = state.CauseSlotMoved
 		found.To = status.ConfirmedFlush
 	default:
-		opened, err := k.comparePublication(ctx, conn, info, status, &record)
+		opened, err := ctl.comparePublication(ctx, conn, info, status, &record)
 		return record, cmp.Or(opened, gap), err
 	}
 
-	gap, err = k.openGap(ctx, conn, info, found)
+	gap, err = ctl.openGap(ctx, conn, info, found)
 	return record, gap, err
 }
 
 // openGap reports a WAL gap and stores it as open until streaming resumes. It merges it with a
 // stored gap that is still open. Without walrelay_state it only reports the gap, and Open is false.
-func (k *Controller) openGap(ctx context.Context, conn *pgx.Conn, info table.Info, g state.Gap) (state.Gap, error) {
-	if !k.shared.HasState() {
-		return k.reportGap(g), nil
+func (ctl *Controller) openGap(ctx context.Context, conn *pgx.Conn, info table.Info, g state.Gap) (state.Gap, error) {
+	if !ctl.shared.HasState() {
+		return ctl.reportGap(g), nil
 	}
 
 	g.Open = true
-	g = k.reportGap(g)
+	g = ctl.reportGap(g)
 
-	_, last, err := k.stateTable.ReadSlot(ctx, conn)
+	_, last, err := ctl.stateTable.ReadSlot(ctx, conn)
 	if err != nil {
 		return g, err
 	}
@@ -135,33 +136,33 @@ func (k *Controller) openGap(ctx context.Context, conn *pgx.Conn, info table.Inf
 		g.From = min(g.From, last.From)
 	}
 
-	return g, k.stateTable.WriteGap(ctx, conn, info, g)
+	return g, ctl.stateTable.WriteGap(ctx, conn, info, g)
 }
 
 // reportGap logs and counts a gap, once even if storing it has to be retried.
-func (k *Controller) reportGap(g state.Gap) state.Gap {
+func (ctl *Controller) reportGap(g state.Gap) state.Gap {
 	g.At = time.Now().UTC()
-	g.WALOnly = k.WALOnly()
+	g.WALOnly = ctl.WALOnly()
 
-	last := k.lastGap.Swap(&g)
+	last := ctl.lastGap.Swap(&g)
 	if last == nil || last.From != g.From || last.Cause != g.Cause {
-		k.gaps.WithLabelValues(g.Cause).Inc()
-		k.logGap("WAL gap: the stream cannot deliver the events in this range", g)
+		ctl.gaps.WithLabelValues(g.Cause).Inc()
+		ctl.logGap("WAL gap: the stream cannot deliver the events in this range", g)
 	}
 	return g
 }
 
-func (k *Controller) logGap(message string, g state.Gap) {
+func (ctl *Controller) logGap(message string, g state.Gap) {
 	level := slog.LevelWarn
 	if g.WALOnly {
 		level = slog.LevelError
 	}
-	k.log.Log(context.Background(), level, message, "slot", k.outbox.Names.Slot(), "cause", g.Cause,
-		"from_lsn", g.From.String(), "to_lsn", g.To.String(), "recovery", g.Recovery(), "remedy", g.Remedy(k.outbox.Program))
+	ctl.log.Log(context.Background(), level, message, "slot", ctl.outbox.Names.Slot(), "cause", g.Cause,
+		"from_lsn", g.From.String(), "to_lsn", g.To.String(), "recovery", g.Recovery(), "remedy", g.Remedy(ctl.outbox.Program))
 }
 
 // LastGap returns the last gap that this process has reported, or nil.
-func (k *Controller) LastGap() *state.Gap { return k.lastGap.Load() }
+func (ctl *Controller) LastGap() *state.Gap { return ctl.lastGap.Load() }
 
 // closeGap records that the stream resumes after the open gap, if there is one.
 func (s *Start) closeGap(ctx context.Context) error {

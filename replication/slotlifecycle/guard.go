@@ -87,47 +87,47 @@ func decideGuard(f guardInputs) guardDecision {
 
 // guardInputs describes a slot. Its own position can understate the progress: an idle relay confirms only
 // every few seconds, and a restart of PostgreSQL can rewind it to the start of a long transaction.
-func (k *Controller) guardInputs(status slot.Status) guardInputs {
-	if settled := pglogrepl.LSN(k.settledLSN.Load()); settled <= status.Current {
+func (ctl *Controller) guardInputs(status slot.Status) guardInputs {
+	if settled := pglogrepl.LSN(ctl.settledLSN.Load()); settled <= status.Current {
 		status.ConfirmedFlush = max(status.ConfirmedFlush, settled)
 	}
 
 	return guardInputs{
-		exists: status.Slot, lost: status.Lost(), twoPhase: status.TwoPhase, overLimit: k.slots.OverLimit(status) != "", caughtUp: k.slots.CaughtUp(status),
-		mayPoll: k.mayPoll && k.settles(), walOnly: k.WALOnly(), standbys: status.AwaitsStandbys && status.Publishes() && len(status.MissingColumns) == 0,
+		exists: status.Slot, lost: status.Lost(), twoPhase: status.TwoPhase, overLimit: ctl.slots.OverLimit(status) != "", caughtUp: ctl.slots.CaughtUp(status),
+		mayPoll: ctl.mayPoll && ctl.settles(), walOnly: ctl.WALOnly(), standbys: status.AwaitsStandbys && status.Publishes() && len(status.MissingColumns) == 0,
 	}
 }
 
-func (k *Controller) decide(status slot.Status) guardDecision {
-	return decideGuard(k.guardInputs(status))
+func (ctl *Controller) decide(status slot.Status) guardDecision {
+	return decideGuard(ctl.guardInputs(status))
 }
 
 // checkLimit is the disk guard of a session. It returns an error with postgres.CauseRetainedWAL if the
 // slot must be dropped. If the relay cannot poll instead, it warns once each time the limit is crossed.
-func (k *Controller) checkLimit(status slot.Status) error {
+func (ctl *Controller) checkLimit(status slot.Status) error {
 	const remedy = "check whether Kafka is unavailable or the table is locked"
-	switch k.decide(status).retention {
+	switch ctl.decide(status).retention {
 	case withinLimit:
-		k.warnedOverLimit.Store(false)
-		k.warnedRetention.Store(false)
+		ctl.warnedOverLimit.Store(false)
+		ctl.warnedRetention.Store(false)
 	case fallBack:
-		return &postgres.ModeError{Cause: postgres.CauseRetainedWAL, Reason: k.slots.OverLimit(status), Remedy: remedy}
+		return &postgres.ModeError{Cause: postgres.CauseRetainedWAL, Reason: ctl.slots.OverLimit(status), Remedy: remedy}
 	case warnOfLag:
-		warned := k.warnedOverLimit.Swap(true)
+		warned := ctl.warnedOverLimit.Swap(true)
 		if !warned {
-			k.log.Warn("the database's disk is at risk: "+k.slots.OverLimit(status), "wal_status", status.WALStatus, "remedy", remedy+"; "+k.whyKept(status))
+			ctl.log.Warn("the database's disk is at risk: "+ctl.slots.OverLimit(status), "wal_status", status.WALStatus, "remedy", remedy+"; "+ctl.whyKept(status))
 		}
 	}
 	return nil
 }
 
 // whyKept explains why the guard does not drop a lagging slot.
-func (k *Controller) whyKept(status slot.Status) string {
-	if !k.settles() {
+func (ctl *Controller) whyKept(status slot.Status) string {
+	if !ctl.settles() {
 		return "the relay keeps the slot, because with RELAY_AFTER_PUBLISH=keep the table cannot replace it"
 	}
 
-	if why := k.guardInputs(status).whyNotPoll(); why != "" {
+	if why := ctl.guardInputs(status).whyNotPoll(); why != "" {
 		return "the relay keeps the slot, because " + why
 	}
 	return "RELAY_MODE=auto would drop the slot and poll, which loses events only if the application deletes its rows"
@@ -137,12 +137,12 @@ var errSlotLost = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the 
 
 // CheckIdle is the disk guard of a session that does not stream yet, and may wait for Kafka or an
 // operator. It returns an error if the session must end, so that the slot can be recreated or dropped.
-func (k *Controller) CheckIdle(ctx context.Context) (failure error) {
-	_ = k.withSlot(ctx, func(_ *pgx.Conn, _ table.Info, status slot.Status) error { // after an error, the next call checks again
-		k.lastStatus.Store(&status)
+func (ctl *Controller) CheckIdle(ctx context.Context) (failure error) {
+	_ = ctl.withSlot(ctx, func(_ *pgx.Conn, _ table.Info, status slot.Status) error { // after an error, the next call checks again
+		ctl.lastStatus.Store(&status)
 		failure = errSlotLost
-		if !k.decide(status).recreate {
-			failure = k.checkLimit(status)
+		if !ctl.decide(status).recreate {
+			failure = ctl.checkLimit(status)
 		}
 		return nil
 	})
@@ -150,82 +150,82 @@ func (k *Controller) CheckIdle(ctx context.Context) (failure error) {
 }
 
 // discardIfReplaceable drops the slot if polling can replace it. It returns the new state of the slot.
-func (k *Controller) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (slot.Status, error) {
-	if drop, err := k.confirmDrop(ctx, sql, status); !drop {
+func (ctl *Controller) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (slot.Status, error) {
+	if drop, err := ctl.confirmDrop(ctx, sql, status); !drop {
 		return status, err
 	}
-	if err := k.discard(ctx, sql, info, status); err != nil {
+	if err := ctl.discard(ctx, sql, info, status); err != nil {
 		return status, err
 	}
-	return k.slots.Status(ctx, sql)
+	return ctl.slots.Status(ctx, sql)
 }
 
 // confirmDrop reports whether the slot is to be dropped, in view of the deletes that other relays have seen too.
-func (k *Controller) confirmDrop(ctx context.Context, sql *pgx.Conn, status slot.Status) (bool, error) {
-	if drop := k.decide(status).drop; !drop || status.Lost() {
+func (ctl *Controller) confirmDrop(ctx context.Context, sql *pgx.Conn, status slot.Status) (bool, error) {
+	if drop := ctl.decide(status).drop; !drop || status.Lost() {
 		return drop, nil
 	}
-	err := k.recallDeletes(ctx, sql)
-	return err == nil && k.decide(status).drop, err
+	err := ctl.recallDeletes(ctx, sql)
+	return err == nil && ctl.decide(status).drop, err
 }
 
 // discard drops the slot, which requires confirmDrop, and reports the WAL that it still held as a gap.
-func (k *Controller) discard(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
+func (ctl *Controller) discard(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
 	switch { // detectGap reports the gap of an unusable slot
 	case status.Lost():
-		return ignoreForeign(k.dropLost(ctx, sql))
+		return ignoreForeign(ctl.dropLost(ctx, sql))
 	case !status.Usable(info):
-		return ignoreForeign(k.drop(ctx, sql, "it uses two-phase decoding"))
+		return ignoreForeign(ctl.drop(ctx, sql, "it uses two-phase decoding"))
 	}
 
-	if err := k.checkNoMessages(ctx, sql, info); err != nil {
+	if err := ctl.checkNoMessages(ctx, sql, info); err != nil {
 		return err
 	}
-	if err := k.drop(ctx, sql, k.slots.OverLimit(status)); err != nil {
+	if err := ctl.drop(ctx, sql, ctl.slots.OverLimit(status)); err != nil {
 		return ignoreForeign(err)
 	}
 
 	// Start at the recorded LSN, in case someone had moved the slot since the last session. If that
 	// is unreadable, the start is unknown.
-	record, _, err := k.stateTable.ReadSlot(ctx, sql)
+	record, _, err := ctl.stateTable.ReadSlot(ctx, sql)
 	g := state.Gap{Cause: state.CauseRetainedWAL, To: status.Current}
 	if err == nil {
 		g.From = min(status.ConfirmedFlush, cmp.Or(record.Confirmed, status.ConfirmedFlush))
 	}
 
-	_, err = k.openGap(ctx, sql, info, g)
+	_, err = ctl.openGap(ctx, sql, info, g)
 	return err
 }
 
-func (k *Controller) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
-	return k.applyDrop(ctx, sql, slot.Change{Reason: reason})
+func (ctl *Controller) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
+	return ctl.applyDrop(ctx, sql, slot.Change{Reason: reason})
 }
 
 // dropLost drops an invalidated slot, but not its replacement, which may hold the only copy of new events.
-func (k *Controller) dropLost(ctx context.Context, sql *pgx.Conn) error {
-	err := k.applyDrop(ctx, sql, slot.Change{Reason: "PostgreSQL has invalidated it", IfLost: true})
+func (ctl *Controller) dropLost(ctx context.Context, sql *pgx.Conn) error {
+	err := ctl.applyDrop(ctx, sql, slot.Change{Reason: "PostgreSQL has invalidated it", IfLost: true})
 	if errors.Is(err, slot.ErrReplaced) {
 		return &delivery.RestartError{Reason: delivery.ReasonGap, Text: err.Error()}
 	}
 	return err
 }
 
-func (k *Controller) applyDrop(ctx context.Context, sql *pgx.Conn, c slot.Change) error {
-	c.Slot = k.outbox.Names.Slot()
-	c.Owner = k.slots.Owner()
+func (ctl *Controller) applyDrop(ctx context.Context, sql *pgx.Conn, c slot.Change) error {
+	c.Slot = ctl.outbox.Names.Slot()
+	c.Owner = ctl.slots.Owner()
 	c.Grace = walsenderGrace
 
-	err := slot.Apply(ctx, sql, k.log, c)
+	err := slot.Apply(ctx, sql, ctl.log, c)
 	if err == nil {
-		k.forgetSlot()
+		ctl.forgetSlot()
 	}
 	return err
 }
 
-func (k *Controller) forgetSlot() {
-	k.setup.prepared = 0
-	k.setup.creatingAt = 0
-	k.polled.stop()
+func (ctl *Controller) forgetSlot() {
+	ctl.setup.prepared = 0
+	ctl.setup.creatingAt = 0
+	ctl.polled.stop()
 }
 
 func ignoreForeign(err error) error {

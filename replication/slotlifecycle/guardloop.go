@@ -37,13 +37,13 @@ type Guard struct {
 
 // GuardWhilePolling returns a Guard that acts only while leads reports that the relay holds the advisory
 // lock. Once no slot is left, it rests until Reset.
-func (k *Controller) GuardWhilePolling(leads func() bool) *Guard {
-	return &Guard{lifecycle: k, leads: leads}
+func (ctl *Controller) GuardWhilePolling(leads func() bool) *Guard {
+	return &Guard{lifecycle: ctl, leads: leads}
 }
 
 // GuardBetweenSessions returns a Guard for the time after a session. In at-least-once the caller must
 // hold the advisory lock. In exactly-once the Guard takes it when it has to.
-func (k *Controller) GuardBetweenSessions() *Guard { return &Guard{lifecycle: k} }
+func (ctl *Controller) GuardBetweenSessions() *Guard { return &Guard{lifecycle: ctl} }
 
 // NoSlot reports whether the last check left no slot to guard.
 func (g *Guard) NoSlot() bool { return g.noSlot }
@@ -73,50 +73,50 @@ func (g *Guard) Run(ctx context.Context) error {
 }
 
 func (g *Guard) due() bool {
-	k := g.lifecycle
-	if !k.mayPoll && !k.WALOnly() || !k.shared.HasState() || time.Now().Before(g.next) {
+	ctl := g.lifecycle
+	if !ctl.mayPoll && !ctl.WALOnly() || !ctl.shared.HasState() || time.Now().Before(g.next) {
 		return false
 	}
 	return g.leads == nil || !g.noSlot && g.leads()
 }
 
 func (g *Guard) check(ctx context.Context) {
-	k := g.lifecycle
+	ctl := g.lifecycle
 	remains := true
 	var err error
-	if g.leads == nil && k.shared.Guarantee.Transactional() { // exactly-once holds no advisory lock between sessions
-		err = k.guardIfNoLeader(ctx)
+	if g.leads == nil && ctl.shared.Guarantee.Transactional() { // exactly-once holds no advisory lock between sessions
+		err = ctl.guardIfNoLeader(ctx)
 	} else {
-		remains, err = k.guard(ctx)
+		remains, err = ctl.guard(ctx)
 	}
 
 	g.noSlot = !remains
 	g.next = time.Now().Add(guardInterval)
-	if k.WALOnly() {
+	if ctl.WALOnly() {
 		g.next = time.Now().Add(walOnlyGuardInterval)
 	}
 	if err != nil && ctx.Err() == nil && !g.warned {
 		g.warned = true
-		k.log.Warn("the disk guard cannot check, drop or recreate the slot", "slot", k.outbox.Names.Slot(), "error", err)
+		ctl.log.Warn("the disk guard cannot check, drop or recreate the slot", "slot", ctl.outbox.Names.Slot(), "error", err)
 	}
 }
 
 // guard drops the slot if it retains too much WAL and the relay can poll instead. It recreates a
 // lost slot if the WAL is the only copy of the events. It is for a leader that polls or waits for
 // Kafka, and reports whether a slot remains to be checked.
-func (k *Controller) guard(ctx context.Context) (remains bool, err error) {
-	err = k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) (err error) {
-		status, err = k.discardIfReplaceable(ctx, sql, info, status)
+func (ctl *Controller) guard(ctx context.Context) (remains bool, err error) {
+	err = ctl.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) (err error) {
+		status, err = ctl.discardIfReplaceable(ctx, sql, info, status)
 		if err != nil {
 			return err
 		}
 
-		_ = k.checkLimit(status) // only for its warning: there is no session to end
+		_ = ctl.checkLimit(status) // only for its warning: there is no session to end
 		remains = status.Usable(info)
-		if k.decide(status).recreate {
-			remains, err = k.recreateOutsideSession(ctx, sql, status)
+		if ctl.decide(status).recreate {
+			remains, err = ctl.recreateOutsideSession(ctx, sql, status)
 		}
-		return cmp.Or(ignoreForeign(err), k.storeDeletes(ctx, sql, info))
+		return cmp.Or(ignoreForeign(err), ctl.storeDeletes(ctx, sql, info))
 	})
 	if _, cannotStream := errors.AsType[*postgres.ModeError](err); cannotStream {
 		return false, nil // Prepare or the next session reports the reason
@@ -126,31 +126,31 @@ func (k *Controller) guard(ctx context.Context) (remains bool, err error) {
 
 // guardIfNoLeader is guard for a relay without the advisory lock. It takes the lock only while it
 // changes the slot, and does nothing if another relay holds it.
-func (k *Controller) guardIfNoLeader(ctx context.Context) error {
-	return k.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
-		if decision := k.decide(status); !decision.drop && !decision.recreate {
-			return k.checkLimit(status)
+func (ctl *Controller) guardIfNoLeader(ctx context.Context) error {
+	return ctl.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
+		if decision := ctl.decide(status); !decision.drop && !decision.recreate {
+			return ctl.checkLimit(status)
 		}
 
-		lock := leader.New(sql.PgConn(), info.TableOID, k.outbox.Shard)
+		lock := leader.New(sql.PgConn(), info.TableOID, ctl.outbox.Shard)
 		if acquired, err := lock.TryAcquire(ctx); !acquired {
 			return err
 		}
 
-		return k.shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) error {
-			_, err := k.guard(ctx)
+		return ctl.shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) error {
+			_, err := ctl.guard(ctx)
 			return err
 		})
 	})
 }
 
-func (k *Controller) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, status slot.Status) (created bool, err error) {
-	info, err := k.Inspect(ctx, sql)
+func (ctl *Controller) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, status slot.Status) (created bool, err error) {
+	info, err := ctl.Inspect(ctx, sql)
 	if err != nil {
 		return false, err
 	}
 
-	_, gap, err := k.detectGap(ctx, sql, info, status, state.Polling)
+	_, gap, err := ctl.detectGap(ctx, sql, info, status, state.Polling)
 	if err != nil {
 		return false, err
 	}
@@ -158,12 +158,12 @@ func (k *Controller) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, 
 		return false, nil // a missing slot without a gap never existed, so create none
 	}
 
-	repl, err := k.connectReplication(ctx)
+	repl, err := ctl.connectReplication(ctx)
 	if err != nil {
 		return false, err
 	}
 	defer postgres.Close(repl)
 
-	err = k.recreate(ctx, sql, repl, info, status)
+	err = ctl.recreate(ctx, sql, repl, info, status)
 	return err == nil, err
 }

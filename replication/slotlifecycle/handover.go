@@ -24,25 +24,25 @@ const copyLimit = 50_000
 // Prepare makes the slot ready for the switch from polling to streaming: it creates the slot if
 // necessary and waits for running write transactions. It runs concurrently with a polling session,
 // on its own connections, and does not take the advisory lock.
-func (k *Controller) Prepare(ctx context.Context) (err error) {
-	sql, err := postgres.Connect(ctx, k.outbox.Database, 0)
+func (ctl *Controller) Prepare(ctx context.Context) (err error) {
+	sql, err := postgres.Connect(ctx, ctl.outbox.Database, 0)
 	if err != nil {
 		return err
 	}
 	defer sql.Close(context.WithoutCancel(ctx))
 
-	info, err := k.Inspect(ctx, sql)
+	info, err := ctl.Inspect(ctx, sql)
 	if err != nil {
 		return err
 	}
 
-	repl, err := k.connectReplication(ctx)
+	repl, err := ctl.connectReplication(ctx)
 	if err != nil {
 		return err
 	}
 	defer postgres.Close(repl)
 
-	status, err := k.slots.Find(ctx, sql)
+	status, err := ctl.slots.Find(ctx, sql)
 	if err != nil {
 		return err
 	}
@@ -52,64 +52,64 @@ func (k *Controller) Prepare(ctx context.Context) (err error) {
 	}
 
 	if status.Usable(info) && status.Unfinished() {
-		return fmt.Errorf("slot %q is still being created by pid %d, which waits for running write transactions", k.outbox.Names.Slot(), status.ActivePID)
+		return fmt.Errorf("slot %q is still being created by pid %d, which waits for running write transactions", ctl.outbox.Names.Slot(), status.ActivePID)
 	}
 
-	record, _, err := k.detectGap(ctx, sql, info, status, state.Polling)
+	record, _, err := ctl.detectGap(ctx, sql, info, status, state.Polling)
 	if err != nil {
 		return err
 	}
 
-	status, err = k.discardIfReplaceable(ctx, sql, info, status)
+	status, err = ctl.discardIfReplaceable(ctx, sql, info, status)
 	if err != nil {
 		return err
 	}
 	if status.Slot {
-		if err := k.slots.CheckSlot(ctx, sql, status, info.Database); err != nil {
+		if err := ctl.slots.CheckSlot(ctx, sql, status, info.Database); err != nil {
 			return err
 		}
 	}
 
-	if err := k.preparePublication(ctx, sql, info, status, &record); err != nil {
+	if err := ctl.preparePublication(ctx, sql, info, status, &record); err != nil {
 		return err
 	}
 
 	if !status.Slot {
-		k.polled.stop()
-		k.polled.start(status.Current)
-		if err := k.polled.claim(ctx, sql, info.TableOID, status.Current); err != nil {
+		ctl.polled.stop()
+		ctl.polled.start(status.Current)
+		if err := ctl.polled.claim(ctx, sql, info.TableOID, status.Current); err != nil {
 			return err
 		}
-		if err := k.createSlot(ctx, sql, repl, info, nil); err != nil {
+		if err := ctl.createSlot(ctx, sql, repl, info, nil); err != nil {
 			return err
 		}
 	}
 
 	if record.Slot == "" {
-		if err := k.recordFirstSlot(ctx, sql, info, record); err != nil {
+		if err := ctl.recordFirstSlot(ctx, sql, info, record); err != nil {
 			return err
 		}
 	}
 
 	// The wait covers only the slot as it is now. If someone replaces or advances it meanwhile, the
 	// session finds another position, and the handover begins again.
-	status, err = k.slots.Status(ctx, sql)
+	status, err = ctl.slots.Status(ctx, sql)
 	if err != nil {
 		return err
 	}
 
-	if err := k.slots.AwaitWriters(ctx, sql); err != nil {
+	if err := ctl.slots.AwaitWriters(ctx, sql); err != nil {
 		return err
 	}
 
-	k.setup.prepared = status.ConfirmedFlush
+	ctl.setup.prepared = status.ConfirmedFlush
 	return nil
 }
 
 // recordFirstSlot stores the position of a slot that has never streamed. It already collects events,
 // so losing it before the first stream is a WAL gap too.
-func (k *Controller) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info table.Info, r state.SlotRecord) error {
-	status, err := k.slots.Status(ctx, sql)
+func (ctl *Controller) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info table.Info, r state.SlotRecord) error {
+	status, err := ctl.slots.Status(ctx, sql)
 	if err != nil {
 		return err
 	}
@@ -117,10 +117,10 @@ func (k *Controller) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info ta
 		return nil
 	}
 
-	r.Slot = k.outbox.Names.Slot()
+	r.Slot = ctl.outbox.Names.Slot()
 	r.Confirmed = status.ConfirmedFlush
 
-	_, err = k.stateTable.WriteSlot(ctx, sql, info, r)
+	_, err = ctl.stateTable.WriteSlot(ctx, sql, info, r)
 	if errors.Is(err, state.ErrLocked) {
 		return nil // the first stream stores it
 	}

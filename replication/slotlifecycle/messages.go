@@ -72,10 +72,10 @@ func (s *Start) refuseMessages(ctx context.Context) error {
 }
 
 // checkNoMessages keeps the disk guard of a relay with other settings from dropping a slot with messages.
-func (k *Controller) checkNoMessages(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	stored, err := k.stateTable.ReadMessages(ctx, conn, info)
+func (ctl *Controller) checkNoMessages(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	stored, err := ctl.stateTable.ReadMessages(ctx, conn, info)
 	if err != nil {
 		return err
 	}
-	return k.stateTable.CheckMessages(stored, info)
+	return ctl.stateTable.CheckMessages(stored, info)
 }

@@ -101,7 +101,7 @@ func TestDiskGuardKeepsASlotWithMessages(t *testing.T) {
 		"fallback":         (*Controller).Abandon,
 		"handover":         (*Controller).Prepare,
 		"without the lock": (*Controller).guardIfNoLeader,
-		"periodic":         func(k *Controller, ctx context.Context) error { _, err := k.guard(ctx); return err },
+		"periodic":         func(ctl *Controller, ctx context.Context) error { _, err := ctl.guard(ctx); return err },
 	}
 	for name, guard := range guards {
 		for _, messages := range []bool{false, true} {

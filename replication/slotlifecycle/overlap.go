@@ -78,14 +78,14 @@ func (o *Overlap) WasPolled(ev *outbox.Event, row checkpoint.Row, at outbox.Posi
 // poll saw it, so it is published even at the risk of a duplicate. In at-least-once the later rows of
 // its key are then published again too, so that the key ends on its newest event.
 func (o *Overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn *decoder.Begin) (polled bool, err error) {
-	k := o.lifecycle
+	ctl := o.lifecycle
 	switch {
-	case k.polled.isResent(key, at):
+	case ctl.polled.isResent(key, at):
 		return false, nil
 	case txn.FinalLSN < o.delivered:
 		return true, nil
 	case row.Generation() == checkpoint.UnknownGeneration: // a polled row with this id may have been another event
-		k.polled.resend(key, at)
+		ctl.polled.resend(key, at)
 		return false, nil
 	}
 
@@ -99,14 +99,14 @@ func (o *Overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn 
 
 	// retained means that the relay cannot have deleted the row, neither on publishing nor for
 	// retention. If the row is absent, the application deleted it, possibly before a poll.
-	retained := !k.polled.deletes() && k.clock.Since(txn.CommitTime) < cleanupAge
-	if row.IsComplete() && (complete || retained || k.WALOnly()) {
+	retained := !ctl.polled.deletes() && ctl.clock.Since(txn.CommitTime) < cleanupAge
+	if row.IsComplete() && (complete || retained || ctl.WALOnly()) {
 		present, err := o.lookup.InTable(row)
 		if err != nil { // the row may be present, and resend would keep later sessions from looking again
 			return false, err
 		}
-		if !present && !k.polled.knowsAllCopies(txn.FinalLSN, o.snapshot) {
-			k.polled.resend(key, at)
+		if !present && !ctl.polled.knowsAllCopies(txn.FinalLSN, o.snapshot) {
+			ctl.polled.resend(key, at)
 		}
 		return present, nil
 	}

@@ -32,9 +32,9 @@ func publicationGap(r state.SlotRecord, status slot.Status) state.Gap {
 // comparePublication compares the publication with the version in r. If it was recreated, or
 // changed and changed back, it may have omitted inserts, so comparePublication records and returns
 // a WAL gap. Otherwise the gap is zero. It updates r to the current version.
-func (k *Controller) comparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status,
+func (ctl *Controller) comparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status,
 	r *state.SlotRecord) (opened state.Gap, err error) {
-	interrupted, err := k.slots.Interrupted(ctx, conn, status, r.Publication)
+	interrupted, err := ctl.slots.Interrupted(ctx, conn, status, r.Publication)
 	if err != nil {
 		return opened, err
 	}
@@ -42,9 +42,9 @@ func (k *Controller) comparePublication(ctx context.Context, conn *pgx.Conn, inf
 	g := publicationGap(*r, status)
 	switch old := r.Publication.Version; {
 	case old.Name == "":
-		k.warnIfUnverified(status)
+		ctl.warnIfUnverified(status)
 	case interrupted:
-		opened, err = k.openGap(ctx, conn, info, g)
+		opened, err = ctl.openGap(ctx, conn, info, g)
 		if errors.Is(err, state.ErrLocked) {
 			return state.Gap{}, nil // the gap is logged; the next check tries again to store it
 		}
@@ -59,41 +59,41 @@ func (k *Controller) comparePublication(ctx context.Context, conn *pgx.Conn, inf
 		if r.Publication.TableOID != status.TableOID {
 			remedy = "the table is a new one: unless it joined the publication before its first event, run "
 		}
-		k.log.Warn("the publication was redefined: if it excluded the table in between, the stream lacks events in this range",
-			"publication", status.Version.Name, "from_lsn", g.From.String(), "to_lsn", g.To.String(), "remedy", remedy+k.outbox.Command("audit"))
+		ctl.log.Warn("the publication was redefined: if it excluded the table in between, the stream lacks events in this range",
+			"publication", status.Version.Name, "from_lsn", g.From.String(), "to_lsn", g.To.String(), "remedy", remedy+ctl.outbox.Command("audit"))
 	}
 
-	k.warnOfStaleDefinition(info, status, r.Publication.Version)
-	return opened, k.recordPublication(ctx, conn, info, status, r)
+	ctl.warnOfStaleDefinition(info, status, r.Publication.Version)
+	return opened, ctl.recordPublication(ctx, conn, info, status, r)
 }
 
 // warnOfStaleDefinition logs if the walsender may go on with the old version of the publication. The relay cannot
 // see whether it does. A new walsender is safe once it starts after the transactions that were open during the change.
-func (k *Controller) warnOfStaleDefinition(info table.Info, status slot.Status, old state.PublicationVersion) {
+func (ctl *Controller) warnOfStaleDefinition(info table.Info, status slot.Status, old state.PublicationVersion) {
 	if old.Name == "" || !status.Version.RedefinedSince(old) || !pgbugs.StalePublication.Affects(info.Version) {
 		return
 	}
 
-	k.log.Warn("the stream may keep the publication's old definition, and then also omits later events or sends excluded ones",
+	ctl.log.Warn("the stream may keep the publication's old definition, and then also omits later events or sends excluded ones",
 		"publication", status.Version.Name, "reason", pgbugs.Name(info.Version)+" has a bug: "+pgbugs.StalePublication.What,
 		"remedy", "unless the writers were stopped or locked out for the change, wait until the open transactions have ended and the slot has caught up, "+
-			"restart the relay, and run "+k.outbox.Command("audit")+"; to prevent this, "+pgbugs.UpgradeAdvice(info.Version))
+			"restart the relay, and run "+ctl.outbox.Command("audit")+"; to prevent this, "+pgbugs.UpgradeAdvice(info.Version))
 }
 
 // warnIfUnverified handles a slot for which no version of the publication is recorded. It reports
 // no gap, because Status.RecentlyPublished is also true for many intact publications.
-func (k *Controller) warnIfUnverified(status slot.Status) {
+func (ctl *Controller) warnIfUnverified(status slot.Status) {
 	if status.RecentlyPublished {
-		k.log.Warn("unverified WAL range: the publication may have changed after the slot's position; if it excluded the table, the stream lacks events",
+		ctl.log.Warn("unverified WAL range: the publication may have changed after the slot's position; if it excluded the table, the stream lacks events",
 			"publication", status.Version.Name, "from_lsn", status.ConfirmedFlush.String(), "to_lsn", status.Current.String(),
-			"remedy", "none if the publication is unchanged since the slot was created or last read; otherwise run "+k.outbox.Command("audit"))
+			"remedy", "none if the publication is unchanged since the slot was created or last read; otherwise run "+ctl.outbox.Command("audit"))
 	}
 }
 
 // preparePublication creates and validates the publication. Before the first slot is created, it
 // also records the version, so that an interruption before the first stream is detected.
-func (k *Controller) preparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
-	err := k.slots.EnsurePublication(ctx, conn, status, info)
+func (ctl *Controller) preparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
+	err := ctl.slots.EnsurePublication(ctx, conn, status, info)
 	if err != nil {
 		return err
 	}
@@ -102,16 +102,16 @@ func (k *Controller) preparePublication(ctx context.Context, conn *pgx.Conn, inf
 	}
 
 	if !status.Publication {
-		status, err = k.slots.Status(ctx, conn)
+		status, err = ctl.slots.Status(ctx, conn)
 		if err != nil {
 			return err
 		}
 	}
-	return k.recordPublication(ctx, conn, info, status, r)
+	return ctl.recordPublication(ctx, conn, info, status, r)
 }
 
 // recordPublication makes the current version of the publication the one to compare with.
-func (k *Controller) recordPublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
+func (ctl *Controller) recordPublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
 	p := r.Publication
 	p.Version = status.Version
 
@@ -120,8 +120,8 @@ func (k *Controller) recordPublication(ctx context.Context, conn *pgx.Conn, info
 		p.TableSince = status.Current
 	}
 
-	if p != r.Publication && k.shared.HasState() {
-		err := k.stateTable.WritePublication(ctx, conn, info, p)
+	if p != r.Publication && ctl.shared.HasState() {
+		err := ctl.stateTable.WritePublication(ctx, conn, info, p)
 		if errors.Is(err, state.ErrLocked) {
 			return nil // the next check tries again
 		}
@@ -189,11 +189,11 @@ func (s *Start) extendGapPastWriters(ctx context.Context) error {
 }
 
 // reportUnlogged logs each unlogged partition once.
-func (k *Controller) reportUnlogged(partitions []string) {
-	reported := k.warnedUnlogged.Swap(&partitions)
+func (ctl *Controller) reportUnlogged(partitions []string) {
+	reported := ctl.warnedUnlogged.Swap(&partitions)
 	for _, name := range partitions {
 		if reported == nil || !slices.Contains(*reported, name) {
-			k.log.Error("a partition is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes",
+			ctl.log.Error("a partition is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes",
 				"relation", name, "remedy", postgres.ShowSQL("ALTER TABLE %s SET LOGGED", name))
 		}
 	}

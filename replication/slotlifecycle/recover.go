@@ -79,15 +79,15 @@ func (r Recovery) Run(ctx context.Context) (listed int64, err error) {
 
 	// A recovery publishes nothing, so the guarantee does not matter.
 	shared := &delivery.Shared{Outbox: &o, Log: r.Slots.Log, Guarantee: delivery.AtLeastOnce{}}
-	k := New(Options{Shared: shared, Names: r.Slots.Names, Registry: prometheus.NewRegistry(), Failover: r.Slots.Failover})
-	rec := &recovery{Recovery: r, start: &Start{lifecycle: k, outbox: k.outbox, shared: k.shared, log: k.log}}
+	ctl := New(Options{Shared: shared, Names: r.Slots.Names, Registry: prometheus.NewRegistry(), Failover: r.Slots.Failover})
+	rec := &recovery{Recovery: r, start: &Start{lifecycle: ctl, outbox: ctl.outbox, shared: ctl.shared, log: ctl.log}}
 	rec.start.sql, err = postgres.Connect(ctx, o.Database, 0)
 	if err != nil {
 		return 0, err
 	}
 	defer postgres.Close(rec.start.sql.PgConn())
 
-	rec.start.info, err = k.Inspect(ctx, rec.start.sql)
+	rec.start.info, err = ctl.Inspect(ctx, rec.start.sql)
 	if err != nil {
 		return 0, err
 	}

@@ -56,23 +56,23 @@ type Start struct {
 
 // Start validates or creates the publication and the slot. It must follow delivery.Shared.Admit. It
 // returns ErrNeedsPolling or a *postgres.ModeError if the session cannot stream.
-func (k *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
-	start := &Start{lifecycle: k, outbox: k.outbox, shared: k.shared, log: k.log, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot}
-	k.polled.setGeneration(l.Info)
+func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
+	start := &Start{lifecycle: ctl, outbox: ctl.outbox, shared: ctl.shared, log: ctl.log, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot}
+	ctl.polled.setGeneration(l.Info)
 
 	status, err := start.examine(ctx)
 	if err != nil {
 		return nil, err
 	}
 
-	k.crashes.observeSlot(status, l.Info)
+	ctl.crashes.observeSlot(status, l.Info)
 	f := start.inputs(status)
 	action := Plan(f)
-	if err := action.KeepRefusal(k.stateTable); err != nil {
+	if err := action.KeepRefusal(ctl.stateTable); err != nil {
 		return nil, err
 	}
 	if !f.HasState && !f.Temporary && action.Step != Refuse { // walrelay compare never uses the table
-		k.warnStateless(k.shared.WhyNoState())
+		ctl.warnStateless(ctl.shared.WhyNoState())
 	}
 
 	if action.Step == Ask {
@@ -98,8 +98,8 @@ func (k *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
 // examine reads the state and the slot, and reports a gap. If a slot exists afterwards, it belongs to
 // this outbox and can be streamed from.
 func (s *Start) examine(ctx context.Context) (slot.Status, error) {
-	k := s.lifecycle
-	status, err := k.slots.Find(ctx, s.sql)
+	ctl := s.lifecycle
+	status, err := ctl.slots.Find(ctx, s.sql)
 	if err != nil {
 		return status, err
 	}
@@ -109,25 +109,25 @@ func (s *Start) examine(ctx context.Context) (slot.Status, error) {
 	}
 
 	if s.shared.HasState() {
-		s.stored, err = k.stateTable.Read(ctx, s.sql, s.info)
+		s.stored, err = ctl.stateTable.Read(ctx, s.sql, s.info)
 		if err != nil {
 			return status, err
 		}
 	}
 
-	if k.setup.mayHaveCreated(status) && s.shared.HasState() && s.stored.Phase == state.Unknown {
+	if ctl.setup.mayHaveCreated(status) && s.shared.HasState() && s.stored.Phase == state.Unknown {
 		// The session that created the slot ended before it had checked for existing rows, and no relay has streamed since.
-		if err := k.drop(ctx, s.sql, reasonUnchecked); err != nil {
+		if err := ctl.drop(ctx, s.sql, reasonUnchecked); err != nil {
 			return status, err
 		}
 		status.Slot = false
 	}
 
 	if status.Slot {
-		k.setup.created()
+		ctl.setup.created()
 	}
 	if s.stored.Phase == state.Copying {
-		k.polled.start(0)
+		ctl.polled.start(0)
 	}
 
 	status, err = s.checkContinuity(ctx, status)
@@ -156,24 +156,24 @@ func (s *Start) checkSlot(ctx context.Context, status slot.Status) error {
 }
 
 func (s *Start) inputs(status slot.Status) Inputs {
-	k := s.lifecycle
+	ctl := s.lifecycle
 	return Inputs{
-		Keep: !k.settles(), MayPoll: k.mayPoll, Temporary: s.shared.Temporary, LeavingKeep: s.shared.LeavingKeep(),
+		Keep: !ctl.settles(), MayPoll: ctl.mayPoll, Temporary: s.shared.Outbox.Temporary, LeavingKeep: s.shared.LeavingKeep(),
 		Slot: status.Slot, Publication: status.Publication, HasPublishedAt: s.info.HasPublishedAt, HasState: s.shared.HasState(),
-		Streamed: k.last.streamed, Prepared: k.setup.prepared != 0 && status.ConfirmedFlush == k.setup.prepared,
+		Streamed: ctl.last.streamed, Prepared: ctl.setup.prepared != 0 && status.ConfirmedFlush == ctl.setup.prepared,
 	}.WithState(s.stored, s.record, s.gap)
 }
 
 // ask finds out what Plan cannot decide from the stored state. The questions about existing rows also apply
 // RELAY_EXISTING_ROWS, which can mark those rows or decide to skip them.
 func (s *Start) ask(ctx context.Context, q Question, status slot.Status) (yes bool, err error) {
-	k := s.lifecycle
+	ctl := s.lifecycle
 	switch q {
 	case ApplyExistingRows:
 		if err := postgres.Ping(ctx, s.repl); err != nil { // a former leader must not skip its successor's rows
 			return false, fmt.Errorf("verify the advisory lock: %w", err)
 		}
-		return false, k.existingRows.ApplyExisting(ctx, s.sql, s.info)
+		return false, ctl.existingRows.ApplyExisting(ctx, s.sql, s.info)
 	case AnyPending:
 		rows, err := s.countPending(ctx, s.sql.PgConn())
 		if rows > 0 {
@@ -184,9 +184,9 @@ func (s *Start) ask(ctx context.Context, q Question, status slot.Status) (yes bo
 		return s.resumesSnapshot(ctx)
 	}
 
-	publish, skip, err := k.existingRows.Unknown(ctx, s.sql, s.info, q == PublishUnmarked)
+	publish, skip, err := ctl.existingRows.Unknown(ctx, s.sql, s.info, q == PublishUnmarked)
 	if !status.Slot {
-		k.setup.skipExisting = skip
+		ctl.setup.skipExisting = skip
 	}
 
 	return publish, err
@@ -258,17 +258,17 @@ func (s *Start) slotGoneError() error {
 }
 
 // warnStateless logs once what the relay cannot do without walrelay_state.
-func (k *Controller) warnStateless(why string) {
-	if k.warnedStateless {
+func (ctl *Controller) warnStateless(why string) {
+	if ctl.warnedStateless {
 		return
 	}
 
-	k.warnedStateless = true
-	k.log.Warn("gaps cannot be detected without walrelay_state: if the slot is replaced or advanced, or the publication changes "+
+	ctl.warnedStateless = true
+	ctl.log.Warn("gaps cannot be detected without walrelay_state: if the slot is replaced or advanced, or the publication changes "+
 		"while no relay runs, the stream skips events without a report", "reason", why)
 
-	if k.mayPoll {
-		k.log.Warn("this relay cannot change between the WAL and polling", "reason", why)
+	if ctl.mayPoll {
+		ctl.log.Warn("this relay cannot change between the WAL and polling", "reason", why)
 	}
 }
 

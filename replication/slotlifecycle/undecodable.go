@@ -30,20 +30,20 @@ func (u *Undecodable) Unwrap() error {
 }
 
 // Skip lets the next session advance the slot past u. All earlier events must be published and settled.
-func (k *Controller) Skip(u *Undecodable) { k.undecodable = u }
+func (ctl *Controller) Skip(u *Undecodable) { ctl.undecodable = u }
 
 // PublicationStart returns an LSN from which the publication is known to include the table, or 0. Only
 // a relay that may poll is allowed to skip the WAL before it.
-func (k *Controller) PublicationStart() (at pglogrepl.LSN, maySkip bool) {
-	return k.setup.publishedAt, k.mayPoll
+func (ctl *Controller) PublicationStart() (at pglogrepl.LSN, maySkip bool) {
+	return ctl.setup.publishedAt, ctl.mayPoll
 }
 
 // observePublication tracks the first LSN at which the publication was seen to include the table.
-func (k *Controller) observePublication(status slot.Status) {
+func (ctl *Controller) observePublication(status slot.Status) {
 	if !status.Publishes() {
-		k.setup.publishedAt = 0
-	} else if k.setup.publishedAt <= status.ConfirmedFlush || k.setup.publishedAt > status.Current {
-		k.setup.publishedAt = status.Current
+		ctl.setup.publishedAt = 0
+	} else if ctl.setup.publishedAt <= status.ConfirmedFlush || ctl.setup.publishedAt > status.Current {
+		ctl.setup.publishedAt = status.Current
 	}
 }
 

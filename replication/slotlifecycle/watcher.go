@@ -35,24 +35,24 @@ func (w *Watcher) Limit() pglogrepl.LSN { return w.record.Limit }
 // Record stores that the slot may advance to lsn. If the record is locked, it only warns and leaves
 // Limit unchanged: publishing continues, but the slot does not advance.
 func (w *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) (err error) {
-	k := w.lifecycle
+	ctl := w.lifecycle
 	r := w.record
-	r.Slot = k.outbox.Names.Slot()
+	r.Slot = ctl.outbox.Names.Slot()
 	r.Confirmed = max(lsn, r.Confirmed)
-	r.DeletedAt = k.deletedAt.Load()
+	r.DeletedAt = ctl.deletedAt.Load()
 
 	if !w.awaitsRecovery() {
 		r.Horizon = w.next.advance(r.Horizon, lsn)
 	}
 
-	switch deadLetters, _ := k.shared.DeadLetters.Buffer.Enabled(); {
-	case k.shared.HasState():
-		r.Limit, err = k.stateTable.WriteSlot(ctx, conn, w.info, r)
-	case k.shared.Guarantee.Transactional() || deadLetters:
+	switch deadLetters, _ := ctl.shared.DeadLetters.Buffer.Enabled(); {
+	case ctl.shared.HasState():
+		r.Limit, err = ctl.stateTable.WriteSlot(ctx, conn, w.info, r)
+	case ctl.shared.Guarantee.Transactional() || deadLetters:
 		// Note the LSN in the WAL instead. In at-least-once that keeps a replayed row from being
 		// dead-lettered after newer events of its key. An LSN that passes no row needs no note.
 		r.Limit = math.MaxUint64
-		err = k.slots.Note(ctx, conn, lsn)
+		err = ctl.slots.Note(ctx, conn, lsn)
 	default:
 		r.Limit = 0
 	}
@@ -60,7 +60,7 @@ func (w *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN)
 	if errors.Is(err, state.ErrLocked) {
 		if time.Since(w.warned) > time.Minute {
 			w.warned = time.Now()
-			k.log.Warn("walrelay_state is locked: publishing continues, but the slot retains WAL until the lock is released",
+			ctl.log.Warn("walrelay_state is locked: publishing continues, but the slot retains WAL until the lock is released",
 				"slot", r.Slot, "remedy", "end the transaction that has locked walrelay_state")
 		}
 		return nil
@@ -92,19 +92,19 @@ func (w *Watcher) Status(ctx context.Context, conn *pgx.Conn) (status slot.Statu
 // CheckPublication returns an error, and reports the gap, if the stream may have omitted rows since the
 // last check. If it may still be omitting them, CheckPublication first calls distrust.
 func (w *Watcher) CheckPublication(ctx context.Context, conn *pgx.Conn, status slot.Status, distrust func()) error {
-	k := w.lifecycle
-	k.reportUnlogged(status.UnloggedPartitions)
+	ctl := w.lifecycle
+	ctl.reportUnlogged(status.UnloggedPartitions)
 
-	if err := k.slots.CheckPublication(ctx, conn, status, w.info); err != nil {
+	if err := ctl.slots.CheckPublication(ctx, conn, status, w.info); err != nil {
 		distrust()
-		if removed := k.tableRemoved; status.Omits() && (removed == nil || !removed()) {
-			_, gapErr := k.openGap(ctx, conn, w.info, publicationGap(w.record, status))
+		if removed := ctl.tableRemoved; status.Omits() && (removed == nil || !removed()) {
+			_, gapErr := ctl.openGap(ctx, conn, w.info, publicationGap(w.record, status))
 			err = errors.Join(err, gapErr)
 		}
 		return err
 	}
 
-	gap, err := k.comparePublication(ctx, conn, w.info, status, &w.record)
+	gap, err := ctl.comparePublication(ctx, conn, w.info, status, &w.record)
 	if err == nil && gap.Open {
 		return errPublicationGap
 	}
@@ -118,22 +118,22 @@ func (w *Watcher) CheckPublication(ctx context.Context, conn *pgx.Conn, status s
 // CheckRetention is the disk guard of a stream that has settled all rows before an LSN. If the stream has
 // caught up, it reports the transaction that retains the WAL, once each time the limit is crossed.
 func (w *Watcher) CheckRetention(ctx context.Context, conn *pgx.Conn, status slot.Status, settled pglogrepl.LSN) error {
-	k := w.lifecycle
-	k.settledLSN.Store(uint64(min(status.Current, max(w.record.Confirmed, settled)))) // the stream may have advanced since status was read
+	ctl := w.lifecycle
+	ctl.settledLSN.Store(uint64(min(status.Current, max(w.record.Confirmed, settled)))) // the stream may have advanced since status was read
 
-	if k.decide(status).retention == warnOfWriter && !k.warnedRetention.Load() {
-		k.warnedRetention.Store(true)
+	if ctl.decide(status).retention == warnOfWriter && !ctl.warnedRetention.Load() {
+		ctl.warnedRetention.Store(true)
 		cause, remedy := slot.ExplainRetention(ctx, conn)
-		k.log.Warn("the database's disk is at risk: "+k.slots.OverLimit(status), "wal_status", status.WALStatus, "reason", cause, "remedy", remedy)
+		ctl.log.Warn("the database's disk is at risk: "+ctl.slots.OverLimit(status), "wal_status", status.WALStatus, "reason", cause, "remedy", remedy)
 	}
 
-	if err := k.checkLimit(status); err != nil {
+	if err := ctl.checkLimit(status); err != nil {
 		return err
 	}
 
-	if status.SafeWALSize < 0 && status.WALStatus != "" && status.WALStatus != "lost" && !k.warnedUnlimited.Load() {
-		k.warnedUnlimited.Store(true)
-		k.log.Warn("the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk", "remedy", postgres.WALKeepSizeAdvice)
+	if status.SafeWALSize < 0 && status.WALStatus != "" && status.WALStatus != "lost" && !ctl.warnedUnlimited.Load() {
+		ctl.warnedUnlimited.Store(true)
+		ctl.log.Warn("the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk", "remedy", postgres.WALKeepSizeAdvice)
 	}
 
 	return nil

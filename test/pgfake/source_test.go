@@ -107,7 +107,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 	o := replication.Options{
 		Registry: prometheus.NewRegistry(),
 		Shared: &delivery.Shared{Publisher: l.kafka, RowLimit: 1 << 20, Log: slog.New(slog.DiscardHandler),
-			Isolation: delivery.NewIsolation(delivery.AtLeastOnce{}), Guarantee: delivery.AtLeastOnce{}, Temporary: true, Tables: delivery.NoTables{}},
+			Isolation: delivery.NewIsolation(delivery.AtLeastOnce{}), Guarantee: delivery.AtLeastOnce{}, Tables: delivery.NoTables{}},
 	}
 
 	var cfg outbox.Config
@@ -125,6 +125,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 
 	names := slot.NewNames(o.Config.Slot, o.Config.Publication)
 	target.Names = names
+	target.Temporary = true
 	o.Shared.Outbox = &target
 	if change != nil {
 		change(l, &o)

@@ -89,7 +89,8 @@ func (t *deadLetterTable) print(w io.Writer, entries []deadletter.Entry) error {
 	lines := make([]deadLetterCells, len(entries))
 	for i, l := range entries {
 		lines[i] = deadLetterCells{l.CreatedAt.UTC().Format(MinuteLayout), printer.Clip(keyOf(l), 16),
-			printer.Escape(string(l.Reason)), printer.Escape(printer.Dash(l.Code)), printer.Clip(printer.Dash(l.Topic), 32), printer.Dash(attempts(l)), printer.Escape(l.EventID)}
+			printer.Escape(string(l.Reason)), printer.Escape(printer.Dash(l.Code)), printer.Clip(printer.Dash(l.Topic), 32),
+			printer.Dash(attempts(l)), printer.Escape(l.EventID)}
 		t.widen(lines[i])
 	}
 
@@ -254,7 +255,8 @@ type editedTable interface {
 func waitingAdvice(program string, l deadletter.Entry) string {
 	switch {
 	case l.BlockedBy != "":
-		return "It is blocked by an earlier row that has the same key and topic, or may have them. See: " + program + " dead-letter show " + printer.ShellWord(l.BlockedBy)
+		return "It is blocked by an earlier row that has the same key and topic, or may have them. See: " + program + " dead-letter show " +
+			printer.ShellWord(l.BlockedBy)
 	case l.Reason == settle.Paused:
 		return "To publish it: " + program + " resume --topic " + printer.ShellWord(l.Topic)
 	}
