@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -149,12 +148,8 @@ func confirm(cmd *cobra.Command, selected deadletter.Selection, blocked int) err
 	unconfirmed := &cli.UsageError{
 		fmt.Errorf("%s would be discarded and never published: add --yes to confirm, or --dry-run to preview", printer.Count(selected.Len(), "row")),
 	}
-	in, ok := cmd.InOrStdin().(*os.File)
-	if !ok {
-		return unconfirmed
-	}
-
-	if info, err := in.Stat(); err != nil || info.Mode()&os.ModeCharDevice == 0 {
+	in := cmd.InOrStdin()
+	if !printer.IsTerminal(in) {
 		return unconfirmed
 	}
 
@@ -167,7 +162,6 @@ func confirm(cmd *cobra.Command, selected deadletter.Selection, blocked int) err
 	line, err := bufio.NewReader(in).ReadString('\n')
 	switch {
 	case errors.Is(err, io.EOF):
-		// Input from /dev/null is not interactive, although it is a character device.
 		fmt.Fprintln(out)
 		return unconfirmed
 	case err != nil:

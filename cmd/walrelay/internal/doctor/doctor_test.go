@@ -42,19 +42,6 @@ func TestClockSkew(t *testing.T) {
 	}
 }
 
-func TestShellQuoting(t *testing.T) {
-	for word, want := range map[string]string{
-		"User:relay":        "User:relay",
-		"User:CN=a b":       "'User:CN=a b'",
-		"it's":              `'it'\''s'`,
-		"$ConnectionString": "'$ConnectionString'",
-	} {
-		if got := quoted(word); got != want {
-			t.Errorf("%s: %s, want %s", word, got, want)
-		}
-	}
-}
-
 // connTo is an unconnected net.Conn that only reports a remote address.
 type connTo struct {
 	net.Conn

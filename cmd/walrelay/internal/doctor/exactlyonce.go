@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/delivery"
 	"walrelay/relay"
 	"walrelay/sink"
@@ -24,7 +25,7 @@ func (c *cluster) checkExactlyOnce(ctx context.Context) {
 	switch {
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
 		c.fail(check, fmt.Sprintf("the relay lacks ACLs for transactional ids that begin with %q", id),
-			c.allow("--resource-pattern-type prefixed --transactional-id "+quoted(id), "Write", "Describe"))
+			c.allow("--resource-pattern-type prefixed --transactional-id "+printer.ShellWord(id), "Write", "Describe"))
 	case err != nil:
 		c.fail(check, err.Error())
 	case protocol.safe(), protocol.upgradable():

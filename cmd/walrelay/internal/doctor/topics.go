@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/sink"
 	"walrelay/sink/kafkameta"
 )
@@ -278,7 +279,7 @@ func (c *cluster) alter(topic, name, value string) Step {
 		value = "[" + value + "]"
 	}
 	return shell("kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config %s=%s",
-		c.servers(), topic, name, quoted(value))
+		c.servers(), topic, name, printer.ShellWord(value))
 }
 
 // grant returns the command that allows operations on a topic.
@@ -292,13 +293,5 @@ func (c *cluster) allow(resource string, operations ...string) Step {
 		user = "User:NAME" // the broker derives the principal from a certificate or token
 	}
 	return shell("kafka-acls.sh --bootstrap-server %s --add --allow-principal %s %s --operation %s",
-		c.servers(), quoted(user), resource, strings.Join(operations, " --operation "))
-}
-
-// quoted quotes word for a POSIX shell if necessary.
-func quoted(word string) string {
-	if strings.Trim(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789:._-@") == "" {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		c.servers(), printer.ShellWord(user), resource, strings.Join(operations, " --operation "))
 }

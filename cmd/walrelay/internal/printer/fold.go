@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"walrelay/postgres"
 )
@@ -15,42 +15,26 @@ import (
 const terminalWidth = 80
 
 // IsTerminal reports whether stream is interactive.
-func IsTerminal(stream any) bool {
-	if w, ok := stream.(EscapingWriter); ok {
-		stream = w.Raw
-	}
-
-	f, ok := stream.(*os.File)
-	if !ok {
-		return false
-	}
-
-	info, err := f.Stat()
-	if err != nil || info.Mode()&os.ModeCharDevice == 0 {
-		return false
-	}
-
-	null, err := os.Stat(os.DevNull) // /dev/null is a character device too, but not a terminal
-	return err != nil || !os.SameFile(info, null)
-}
+func IsTerminal(stream any) bool { return term.IsTerminal(descriptor(stream)) }
 
 // Columns returns the width of the terminal, or 0 if stream is not one.
 func Columns(stream any) int {
-	if w, ok := stream.(EscapingWriter); ok {
-		stream = w.Raw
-	}
-
-	f, ok := stream.(*os.File)
-	if !ok {
-		return 0
-	}
-
-	size, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ)
+	width, _, err := term.GetSize(descriptor(stream))
 	if err != nil {
 		return 0
 	}
+	return width
+}
 
-	return int(size.Col)
+// descriptor returns the file descriptor of stream, or -1 if it is not a file.
+func descriptor(stream any) int {
+	switch s := stream.(type) {
+	case EscapingWriter:
+		return descriptor(s.Raw)
+	case *os.File:
+		return int(s.Fd())
+	}
+	return -1
 }
 
 // Fold wraps text that starts in column at, and indents continuation lines. Output to a pipe or

@@ -3,12 +3,17 @@ package printer
 import (
 	"io"
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 )
 
 func TestProblemsStayAListOnATerminal(t *testing.T) {
-	terminal, err := os.Open("/dev/zero") // a character device
+	if runtime.GOOS != "linux" {
+		t.Skip("only on Linux is the master of a pseudoterminal a terminal by itself")
+	}
+
+	terminal, err := os.Open("/dev/ptmx")
 	if err != nil {
 		t.Fatal(err)
 	}

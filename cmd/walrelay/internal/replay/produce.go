@@ -4,7 +4,8 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
+
+	"golang.org/x/time/rate"
 
 	"walrelay/delivery"
 	"walrelay/internal/timing"
@@ -100,9 +101,18 @@ func (r *Replay) produceOrSkip(stopCtx context.Context, src *rowSource, p *page,
 	return nil
 }
 
+// newLimiter returns a limiter of events per second, where 0 means unlimited. Its burst is the events
+// of 10 ms, which absorbs timer jitter but does not make up for a Kafka outage.
+func newLimiter(perSecond int) *rate.Limiter {
+	if perSecond == 0 {
+		return rate.NewLimiter(rate.Inf, 0)
+	}
+	return rate.NewLimiter(rate.Limit(perSecond), max(1, perSecond/100))
+}
+
 // throttle waits until the rate limit allows the next event.
 func (r *Replay) throttle(stopCtx context.Context) error {
-	if d := r.limiter.wait(time.Now()); d > 0 {
+	if d := r.limiter.Reserve().Delay(); d > 0 {
 		r.sink.SendNow()
 		return timing.Sleep(stopCtx, d)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/decoder"
@@ -52,7 +53,7 @@ type Replay struct {
 	usual        *router.Router
 	usualColumns int // the index of the first
 
-	limiter limiter
+	limiter *rate.Limiter
 	after   int64 // all matching rows up to this position are acknowledged or skipped
 	to      int64 // the last position to replay
 	// After Kafka rejects a batch, rows up to this position are bisected to find the invalid one.

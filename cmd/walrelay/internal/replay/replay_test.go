@@ -24,33 +24,35 @@ import (
 
 // The rate is independent of timer jitter, and an outage is not followed by a burst.
 func TestRateLimit(t *testing.T) {
-	p := newLimiter(100)
-	now := time.Unix(1000, 0)
-	late := 3 * time.Millisecond // timer jitter
-	began := now
+	const late = 3 * time.Millisecond // timer jitter
+	for _, perSecond := range []int{100, 20_000} {
+		p := newLimiter(perSecond)
+		now := time.Unix(1000, 0)
+		began := now
 
-	for range 500 {
-		if d := p.wait(now); d > 0 {
-			now = now.Add(d + late)
+		for range 5 * perSecond {
+			if d := p.ReserveN(now, 1).DelayFrom(now); d > 0 {
+				now = now.Add(d + late)
+			}
 		}
-	}
 
-	if took := now.Sub(began); took < 4990*time.Millisecond || took > 5010*time.Millisecond {
-		t.Errorf("500 events at 100 a second took %v", took)
-	}
+		if took := now.Sub(began); took < 4990*time.Millisecond || took > 5010*time.Millisecond {
+			t.Errorf("%d events at %d a second took %v", 5*perSecond, perSecond, took)
+		}
 
-	now = now.Add(time.Minute)
-	at := now
-	for range 10 {
-		now = now.Add(p.wait(now))
-	}
-	if took := now.Sub(at); took != 90*time.Millisecond {
-		t.Errorf("10 events after an outage took %v, want 90ms", took)
+		now = now.Add(time.Minute)
+		at := now
+		for range perSecond / 10 {
+			now = now.Add(p.ReserveN(now, 1).DelayFrom(now))
+		}
+		if took := now.Sub(at).Round(time.Microsecond); took != 90*time.Millisecond {
+			t.Errorf("%d events after an outage took %v, want 90ms", perSecond/10, took)
+		}
 	}
 
 	free := newLimiter(0)
 	for range 2 {
-		if free.wait(now) != 0 {
+		if free.Reserve().Delay() != 0 {
 			t.Error("an unlimited replay was throttled")
 		}
 	}
