@@ -1,5 +1,5 @@
-// Package localdev starts a temporary PostgreSQL and an embedded Kafka broker for the demo and the
-// tests. It also works as root. The servers stop with the process that started them.
+// Package localdev runs temporary servers for the demo and the tests: PostgreSQL and an embedded Kafka
+// broker. It also works as root. The servers stop with the process that started them.
 package localdev
 
 import (

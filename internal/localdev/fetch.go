@@ -27,16 +27,16 @@ const (
 
 // Progress describes a download. It is reported at the start, every second, and with Done set.
 type Progress struct {
-	Release Release
+	release Release
 	Elapsed time.Duration
 	Done    bool
 }
 
 func (p Progress) String() string {
 	if p.Done {
-		return fmt.Sprintf("fetched %s in %.1fs", p.Release, p.Elapsed.Seconds())
+		return fmt.Sprintf("fetched %s in %.1fs", p.release, p.Elapsed.Seconds())
 	}
-	return fmt.Sprintf("fetching %s (about 15 MB, only once): %.0fs", p.Release, p.Elapsed.Seconds())
+	return fmt.Sprintf("fetching %s (about 15 MB, only once): %.0fs", p.release, p.Elapsed.Seconds())
 }
 
 // errRefused means that the repository has answered with an error, such as 404 Not Found or 429 Too Many Requests.
@@ -127,7 +127,7 @@ func fetchInto(ctx context.Context, repository, cache, final string, release Rel
 	}
 
 	start := time.Now()
-	progress(Progress{Release: release})
+	progress(Progress{release: release})
 
 	// The library cannot be canceled, so the download continues in the background if ctx is done.
 	done := make(chan error, 1)
@@ -143,7 +143,7 @@ func fetchInto(ctx context.Context, repository, cache, final string, release Rel
 			}
 			waiting = false
 		case <-tick.C:
-			progress(Progress{Release: release, Elapsed: time.Since(start)})
+			progress(Progress{release: release, Elapsed: time.Since(start)})
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -160,7 +160,7 @@ func fetchInto(ctx context.Context, repository, cache, final string, release Rel
 		return fmt.Errorf("move into place: %w", err)
 	}
 
-	progress(Progress{Release: release, Elapsed: time.Since(start), Done: true})
+	progress(Progress{release: release, Elapsed: time.Since(start), Done: true})
 	return nil
 }
 

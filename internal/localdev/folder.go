@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/gofrs/flock"
 )
 
 const (
@@ -20,7 +22,7 @@ const (
 // removes it. Liveness is tested with a file lock, because a pid may belong to another container.
 type Folder struct {
 	Path  string
-	owner *os.File
+	owner *flock.Flock
 }
 
 // NewFolder creates the private directory walrelay-<kind>-<random> in parent, or in os.TempDir if
@@ -48,35 +50,20 @@ func NewFolder(parent, kind string) (*Folder, error) {
 // means that the process has died.
 func (f *Folder) claim() error {
 	name := filepath.Join(f.Path, ownerFile)
-	file, err := os.OpenFile(name+".new", os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
+	f.owner = flock.New(name + ".new")
+	if err := f.owner.Lock(); err != nil {
 		return err
 	}
-
-	if _, err := tryLock(file); err != nil {
-		return errors.Join(err, file.Close())
-	}
-
-	f.owner = file
 	return os.Rename(name+".new", name)
 }
 
 // Keep preserves the directory permanently.
 func (f *Folder) Keep() error {
-	return errors.Join(os.RemoveAll(filepath.Join(f.Path, ownerFile)), f.release())
+	return errors.Join(os.RemoveAll(filepath.Join(f.Path, ownerFile)), f.owner.Unlock())
 }
 
 // Remove deletes the directory. It is idempotent.
-func (f *Folder) Remove() error { return errors.Join(removeAll(f.Path), f.release()) }
-
-func (f *Folder) release() error {
-	if f.owner == nil {
-		return nil
-	}
-	owner := f.owner
-	f.owner = nil
-	return owner.Close()
-}
+func (f *Folder) Remove() error { return errors.Join(removeAll(f.Path), f.owner.Unlock()) }
 
 func removeAll(path string) (err error) {
 	for range removeTries {
@@ -97,13 +84,10 @@ func removeOrphans(parent, kind string) {
 	}
 
 	for _, name := range owners {
-		file, err := os.OpenFile(name, os.O_RDWR, 0)
-		if err != nil {
-			continue
-		}
-		if dead, err := tryLock(file); dead && err == nil {
+		owner := flock.New(name, flock.SetFlag(os.O_RDWR)) // without O_CREATE, because Keep may just have removed it
+		if dead, err := owner.TryLock(); dead && err == nil {
 			os.RemoveAll(filepath.Dir(name))
 		}
-		file.Close()
+		owner.Close()
 	}
 }

@@ -53,7 +53,7 @@ func (s *Server) initialise(ctx context.Context, parent string, files map[string
 		return errors.Join(fmt.Errorf("wait for initdb: %w", err), p.Kill())
 	}
 	if err := p.Err(); err != nil {
-		return fmt.Errorf("initdb: %w\n%s", err, s.LogTail())
+		return fmt.Errorf("initdb: %w\n%s", err, s.logTail())
 	}
 
 	for name, content := range files {
@@ -134,8 +134,8 @@ func (s *Server) Dir() string { return s.dir.Path }
 // LogPath returns the path of the server log, which persists across restarts.
 func (s *Server) LogPath() string { return filepath.Join(s.dir.Path, "postgres.log") }
 
-// LogTail returns the end of the log, for error messages.
-func (s *Server) LogTail() string {
+// logTail returns the end of the log, for error messages.
+func (s *Server) logTail() string {
 	const tailBytes = 2048 // bytes: about twenty lines
 	f, err := os.Open(s.LogPath())
 	if err != nil {
@@ -148,15 +148,11 @@ func (s *Server) LogTail() string {
 	return string(tail)
 }
 
-// cleanUp removes the server's directories, except the main one if Options.Keep was set.
+// cleanUp removes the server's directories.
 func (s *Server) cleanUp() error {
 	var errs []error
 	for _, f := range []*Folder{s.socket, s.dir} {
-		switch {
-		case f == nil: // never created
-		case s.keep && f == s.dir:
-			errs = append(errs, f.Keep())
-		default:
+		if f != nil {
 			errs = append(errs, f.Remove())
 		}
 	}

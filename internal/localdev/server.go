@@ -38,7 +38,6 @@ type Options struct {
 	Files    map[string][]byte // written to the data directory before the first start
 	NoSync   bool              // set fsync=off
 	Parent   string            // parent directory; empty for the system's temporary directory
-	Keep     bool              // leave data and log in place after Close
 }
 
 // Server is a PostgreSQL on 127.0.0.1 and a Unix socket, with superuser postgres and no password.
@@ -46,7 +45,6 @@ type Options struct {
 type Server struct {
 	binaries Binaries
 	as       *child.Account
-	keep     bool
 	dir      *Folder // holds the data and the log
 	socket   *Folder // same as dir, unless that path is too long for a socket
 
@@ -86,7 +84,7 @@ func New(ctx context.Context, opts Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{binaries: opts.Binaries, as: as, keep: opts.Keep}
+	s := &Server{binaries: opts.Binaries, as: as}
 	s.mu.settings = map[string]string{}
 	if opts.NoSync {
 		s.mu.settings["fsync"] = "off"
@@ -96,7 +94,6 @@ func New(ctx context.Context, opts Options) (*Server, error) {
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
 	if err := s.firstStart(ctx, opts); err != nil {
-		s.keep = false
 		return nil, errors.Join(fmt.Errorf("start %s: %w", opts.Binaries, err), s.Close())
 	}
 	return s, nil
@@ -192,9 +189,9 @@ func (s *Server) startLocked(ctx context.Context) (exited bool, err error) {
 
 		select {
 		case <-process.Done():
-			return true, fmt.Errorf("PostgreSQL exited during startup: %v\n%s", process.Err(), s.LogTail())
+			return true, fmt.Errorf("PostgreSQL exited during startup: %v\n%s", process.Err(), s.logTail())
 		case <-ctx.Done():
-			return false, errors.Join(fmt.Errorf("PostgreSQL is not accepting connections: %w\n%s", err, s.LogTail()), process.Kill())
+			return false, errors.Join(fmt.Errorf("PostgreSQL is not accepting connections: %w\n%s", err, s.logTail()), process.Kill())
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
@@ -231,7 +228,7 @@ func (s *Server) Stop(ctx context.Context, mode Mode) error {
 	}
 	if err := s.mu.process.Wait(ctx); err != nil {
 		return fmt.Errorf("PostgreSQL (pid %d) is still running %s after a %s shutdown request; a client or walsender may be blocking it: %w\n%s",
-			s.mu.process.Pid(), time.Since(begin).Round(time.Millisecond), mode, err, s.LogTail())
+			s.mu.process.Pid(), time.Since(begin).Round(time.Millisecond), mode, err, s.logTail())
 	}
 
 	return nil
@@ -256,19 +253,13 @@ func (s *Server) Kill() error {
 	return s.mu.process.Kill()
 }
 
-// Close stops the server immediately and removes its directory. With Options.Keep it shuts down
-// cleanly and keeps the directory. Close is idempotent.
+// Close stops the server immediately and removes its directory. It is idempotent.
 func (s *Server) Close() error {
-	mode := Immediate
-	if s.keep {
-		mode = Fast
-	}
-
 	ctx, cancel := context.WithTimeout(context.Background(), closeLimit)
 	defer cancel()
 
 	var errs []error
-	if err := s.Stop(ctx, mode); err != nil {
+	if err := s.Stop(ctx, Immediate); err != nil {
 		errs = append(errs, err, s.Kill())
 	}
 	return errors.Join(append(errs, s.cleanUp())...)

@@ -74,5 +74,5 @@ func (f File) diagnose(extract string) string {
 	case len(blocks) > 0:
 		return "it has a block of type " + blocks[0].Type + " instead; check the path"
 	}
-	return "it is neither PEM (-----BEGIN …-----) nor DER; check the path"
+	return "it is neither PEM (-----BEGIN …-----) nor DER; check the path, and save a text file as UTF-8"
 }

@@ -1,5 +1,5 @@
-// Package pemfile reads certificates and private keys as people save them: PEM in any text encoding
-// and layout, or DER. For any other file, its errors name the setting, the format and the fix.
+// Package pemfile reads certificates and private keys from files. It accepts DER, and PEM in any layout, encoded in
+// UTF-8 or in UTF-16 with a byte-order mark. For any other file, its errors name the setting, the format and the fix.
 package pemfile
 
 import (
@@ -123,8 +123,7 @@ func (f File) blocks() []pem.Block {
 		return blocks
 	}
 
-	// Without its NUL bytes, UTF-16 that has no byte-order mark is ASCII.
-	text := comment.ReplaceAllString(strings.ReplaceAll(string(f.content), "\x00", ""), "")
+	text := comment.ReplaceAllString(string(f.content), "")
 	var blocks []pem.Block
 	for _, match := range armored.FindAllStringSubmatch(text, -1) {
 		der, err := base64.StdEncoding.DecodeString(spacing.ReplaceAllString(match[2], ""))

@@ -73,25 +73,25 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	}
 
 	replace := func(from, to string) func(string) string { return strings.NewReplacer(from, to).Replace }
-	utf16 := func(order unicode.Endianness, mark unicode.BOMPolicy) func(string) string {
+	utf16 := func(order unicode.Endianness) func(string) string {
 		return func(text string) string {
-			encoded, _ := unicode.UTF16(order, mark).NewEncoder().String(text) // ASCII can always be encoded
+			encoded, _ := unicode.UTF16(order, unicode.UseBOM).NewEncoder().String(text) // ASCII can always be encoded
 			return encoded
 		}
 	}
 
 	for name, save := range map[string]func(string) string{
-		"unchanged":             strings.Clone,
-		"byte-order marks":      replace("-----BEGIN", "\uFEFF-----BEGIN"),
-		"UTF-16":                utf16(unicode.LittleEndian, unicode.UseBOM),
-		"UTF-16 without a mark": utf16(unicode.BigEndian, unicode.IgnoreBOM),
-		"CRLF":                  replace("\n", "\r\n"),
-		"CR":                    replace("\n", "\r"),
-		"indented":              replace("\n", " \n    "),
-		"one line":              replace("\n", " "),
-		"escaped line breaks":   replace("\n", `\n`),
-		"no final line break":   replace("-----\n-----", "----------"),
-		"leading text":          replace("-----BEGIN", "Bag Attributes\n    friendlyName: caf\xe9-1\n# a comment\n-----BEGIN"),
+		"unchanged":           strings.Clone,
+		"byte-order marks":    replace("-----BEGIN", "\uFEFF-----BEGIN"),
+		"UTF-16":              utf16(unicode.LittleEndian),
+		"UTF-16, big-endian":  utf16(unicode.BigEndian),
+		"CRLF":                replace("\n", "\r\n"),
+		"CR":                  replace("\n", "\r"),
+		"indented":            replace("\n", " \n    "),
+		"one line":            replace("\n", " "),
+		"escaped line breaks": replace("\n", `\n`),
+		"no final line break": replace("-----\n-----", "----------"),
+		"leading text":        replace("-----BEGIN", "Bag Attributes\n    friendlyName: caf\xe9-1\n# a comment\n-----BEGIN"),
 	} {
 		check(name, save(chainPEM), save(keyPEM))
 	}
@@ -113,6 +113,7 @@ func TestWrongFileIsNamed(t *testing.T) {
 		{cert, otherKey, "CERT", "are not a valid key pair"},
 		{"\n", key, "CERT", "is empty"},
 		{"<html>", key, "CERT", "neither PEM"},
+		{strings.Join(strings.Split(armor("CERTIFICATE", cert), ""), "\x00"), key, "CERT", "save a text file as UTF-8"}, // UTF-16 without a mark
 		{cert[:len(cert)/2], key, "CERT", "damaged or incomplete"},
 		{"# " + cert, key, "CERT", "contains no PEM certificate"},
 		{base64.StdEncoding.EncodeToString([]byte(cert)), key, "CERT", "base64 -d"},

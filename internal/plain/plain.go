@@ -1,5 +1,5 @@
-// Package plain normalizes settings and the text files they refer to: encodings, byte-order marks,
-// whitespace and quotes.
+// Package plain normalizes the text of settings and of the files they refer to. It handles encodings,
+// byte-order marks, whitespace and quotes.
 package plain
 
 import (
@@ -63,16 +63,16 @@ func Password(s string) string {
 	return strings.TrimRight(strings.TrimPrefix(s, byteOrderMark), "\r\n")
 }
 
-// MaxFileSize limits a file that a setting refers to. A bundle of all public CAs has about 220 kB.
-const MaxFileSize = 16 << 20
+// maxFileSize limits a file that a setting refers to. A bundle of all public CAs has about 220 kB.
+const maxFileSize = 16 << 20
 
-// ErrTooLarge is the error for a file above MaxFileSize.
-var ErrTooLarge = fmt.Errorf("the file is larger than the limit of %d MiB: check the path", MaxFileSize>>20)
+// ErrTooLarge is the error for a file above maxFileSize.
+var ErrTooLarge = fmt.Errorf("the file is larger than the limit of %d MiB: check the path", maxFileSize>>20)
 
-// TooLarge reports whether path is a regular file above MaxFileSize. It does not open the file.
+// TooLarge reports whether path is a regular file above maxFileSize. It does not open the file.
 func TooLarge(path string) bool {
 	info, err := os.Stat(path)
-	return err == nil && info.Mode().IsRegular() && info.Size() > MaxFileSize
+	return err == nil && info.Mode().IsRegular() && info.Size() > maxFileSize
 }
 
 // ReadFile reads a text file that a setting refers to. Errors omit the path, because a user may
@@ -82,14 +82,14 @@ func ReadFile(path string) ([]byte, error) {
 		return nil, ErrTooLarge
 	}
 
-	content, err := readAtMost(path, MaxFileSize+1) // a pipe or device has no size
+	content, err := readAtMost(path, maxFileSize+1) // a pipe or device has no size
 	if failed, ok := errors.AsType[*fs.PathError](err); ok {
 		err = failed.Err
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the file cannot be read: %w", err)
 	}
-	if len(content) > MaxFileSize {
+	if len(content) > maxFileSize {
 		return nil, ErrTooLarge
 	}
 

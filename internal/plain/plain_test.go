@@ -14,7 +14,7 @@ func TestReadFileLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for size, want := range map[int64]error{MaxFileSize: nil, MaxFileSize + 1: ErrTooLarge} {
+	for size, want := range map[int64]error{maxFileSize: nil, maxFileSize + 1: ErrTooLarge} {
 		if err := os.Truncate(path, size); err != nil {
 			t.Fatal(err)
 		}

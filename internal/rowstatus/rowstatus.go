@@ -1,5 +1,5 @@
-// Package rowstatus parses OUTBOX_PENDING and OUTBOX_PUBLISHED, which both the relay and the
-// writers of an outbox must understand.
+// Package rowstatus parses the settings that define a row's status, OUTBOX_PENDING and OUTBOX_PUBLISHED.
+// Both the relay and the writers of an outbox use them.
 package rowstatus
 
 import (

@@ -1,4 +1,4 @@
-// Package timing waits and repeats until a context ends.
+// Package timing provides timers that stop when a context is canceled.
 package timing
 
 import (

@@ -8,7 +8,7 @@ import (
 )
 
 // Account is the user that a child runs as. A nil *Account is the user of this process.
-type Account struct{ UID, GID uint32 }
+type Account struct{ uid, gid uint32 }
 
 // Unprivileged returns the account for servers that refuse to run as root: nobody (65534 if there
 // is no such user) if this process is root, and nil otherwise.
@@ -42,8 +42,8 @@ func (a *Account) Own(path string) error {
 		return nil
 	}
 
-	if err := os.Chown(path, int(a.UID), int(a.GID)); err != nil {
-		return fmt.Errorf("chown %s to uid %d: %w", path, a.UID, err)
+	if err := os.Chown(path, int(a.uid), int(a.gid)); err != nil {
+		return fmt.Errorf("chown %s to uid %d: %w", path, a.uid, err)
 	}
 	return nil
 }

@@ -136,8 +136,8 @@ func TestRootRunsAsNobody(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if strings.TrimSpace(string(got)) != strconv.Itoa(int(as.UID)) {
-		t.Errorf("ran as uid %s, want %d", got, as.UID)
+	if strings.TrimSpace(string(got)) != strconv.Itoa(int(as.uid)) {
+		t.Errorf("ran as uid %s, want %d", got, as.uid)
 	}
 }
 

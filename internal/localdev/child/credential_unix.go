@@ -12,7 +12,7 @@ func credential(as *Account) *syscall.Credential {
 	if as == nil {
 		return nil
 	}
-	return &syscall.Credential{Uid: as.UID, Gid: as.GID}
+	return &syscall.Credential{Uid: as.uid, Gid: as.gid}
 }
 
 // killGroup relies on Setpgid: the group's number is the leader's pid.
