@@ -77,3 +77,17 @@ func BenchmarkDecodeInsert(b *testing.B) {
 		})
 	}
 }
+
+// BenchmarkDecodeTransaction decodes a transaction of one row, in which Begin and Commit weigh the most.
+func BenchmarkDecodeTransaction(b *testing.B) {
+	d := described(b, nativeColumns(), 0)
+	transaction := [][]byte{examples()[0], encodeInsert(1, nativeText()), examples()[1]}
+	b.ReportAllocs()
+	for b.Loop() {
+		for _, msg := range transaction {
+			if _, err := d.Decode(msg); err != nil {
+				b.Fatal(err)
+			}
+		}
+	}
+}

@@ -1,18 +1,19 @@
-// Package decoder converts pgoutput messages (protocol version 1, text or binary tuples) to outbox
-// events. See "Logical Replication Message Formats" in the PostgreSQL manual.
+// Package decoder converts pgoutput messages and query results to outbox events. It serves the relay
+// itself: other programs may not rely on it, because any of its names can change in any release.
+//
+// It reads protocol version 1, with text or binary tuples. See "Logical Replication Message Formats"
+// in the PostgreSQL manual.
 //
 // The package does no I/O other than reading from the argument of DecodeLarge. It does not panic on
 // any input, and decoding a typical row does not allocate.
 //
 // LSNs come from Begin and Commit messages. Those in the XLogData header are 0 for Relation and
 // Type messages, and for a Begin that is followed by an Origin.
-//
-// Its exports serve the relay itself. None is meant for outside programs.
 package decoder
 
 import (
-	"bytes"
 	"encoding/binary"
+	"slices"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -31,7 +32,7 @@ type Begin struct {
 type Commit struct {
 	CommitLSN  pglogrepl.LSN // start of the commit record
 	EndLSN     pglogrepl.LSN // end of the commit record
-	CommitTime time.Time     // UTC, microseconds
+	commitTime time.Time     // UTC, microseconds
 }
 
 // Decoder decodes one replication session and caches its Relation and Type messages. It is not safe
@@ -148,36 +149,31 @@ func (d *Decoder) Decode(msg []byte) (Kind, error) {
 	}
 
 	kind := Kind(msg[0])
-	r := reader{msg: msg, off: 1}
 	d.kind = kind
 
 	switch kind {
 	case KindInsert:
 		return kind, d.decodeInsert(msg)
-	case KindBegin:
-		d.begin = r.begin()
-	case KindCommit:
-		d.commit = r.commit()
-	case KindRelation:
-		return kind, d.decodeRelation(&r)
-	case KindType:
-		d.decodeType(&r)
-	case KindTruncate:
-		d.decodeTruncate(&r)
-	case KindOrigin:
-		r.uint64("LSN")
-		r.string("origin name")
-		r.end()
 	case KindMessage:
-		return kind, d.decodeMessage(&r)
-	case KindUpdate, KindDelete:
+		return kind, d.decodeMessage(msg)
+	case KindBegin:
+		return kind, d.decodeBegin(msg)
+	case KindCommit:
+		return kind, d.decodeCommit(msg)
+	case KindRelation:
+		return kind, d.decodeRelation(msg)
+	case kindType:
+		return kind, d.decodeType(msg)
+	case KindTruncate:
+		return kind, d.decodeTruncate(msg)
+	case kindOrigin:
+		return kind, parse(new(pglogrepl.OriginMessage), msg)
+	case kindUpdate, kindDelete:
 		// Only inserts are events, but a publication may send other changes.
 		return kind, nil
 	default:
 		return 0, malformed(kind, 0, "unknown message type for protocol version 1")
 	}
-
-	return kind, r.err(kind)
 }
 
 // Begin returns the last message of KindBegin.
@@ -201,130 +197,79 @@ func (d *Decoder) Event() *outbox.Event {
 // Truncated reports whether the last message truncated the outbox.
 func (d *Decoder) Truncated() bool { return d.truncated }
 
-func (r *reader) begin() Begin {
-	b := Begin{
-		FinalLSN:   pglogrepl.LSN(r.uint64("final LSN")),
-		CommitTime: fromMicroseconds(int64(r.uint64("commit time"))),
-		XID:        r.uint32("xid"),
+func (d *Decoder) decodeBegin(msg []byte) error {
+	var m pglogrepl.BeginMessage // not through parse, which would allocate it
+	if err := m.Decode(msg[1:]); err != nil || len(msg) != beginSize {
+		return wrongSize(msg, beginSize)
 	}
 
-	r.end()
-	return b
+	d.begin = Begin{FinalLSN: m.FinalLSN, CommitTime: m.CommitTime.UTC(), XID: m.Xid}
+	return nil
 }
 
-func (r *reader) commit() Commit {
-	r.byte("flags")
-	c := Commit{
-		CommitLSN:  pglogrepl.LSN(r.uint64("commit LSN")),
-		EndLSN:     pglogrepl.LSN(r.uint64("end LSN")),
-		CommitTime: fromMicroseconds(int64(r.uint64("commit time"))),
+func (d *Decoder) decodeCommit(msg []byte) error {
+	var m pglogrepl.CommitMessage
+	if err := m.Decode(msg[1:]); err != nil || len(msg) != commitSize {
+		return wrongSize(msg, commitSize)
 	}
 
-	r.end()
-	return c
+	d.commit = Commit{CommitLSN: m.CommitLSN, EndLSN: m.TransactionEndLSN, commitTime: m.CommitTime.UTC()}
+	return nil
 }
 
-func (d *Decoder) decodeTruncate(r *reader) {
-	n := r.uint32("number of relations")
-	r.byte("options")
-
-	for ; n > 0 && r.ok(); n-- {
-		id := r.uint32("relation id")
-		d.truncated = d.truncated || d.relation.is(id)
+func (d *Decoder) decodeTruncate(msg []byte) error {
+	// pglogrepl allocates for the number of relations before it reads them.
+	if len(msg) > 4 && int64(binary.BigEndian.Uint32(msg[1:])) > int64(len(msg)) {
+		return cutShort(msg)
 	}
 
-	r.end()
-	d.truncated = d.truncated && r.ok()
+	var m pglogrepl.TruncateMessage
+	if err := parse(&m, msg); err != nil {
+		return err
+	}
+
+	d.truncated = slices.ContainsFunc(m.RelationIDs, d.relation.is)
+	return nil
 }
 
-// reader reads the fields of a message. After the first failure it returns zero values, so callers
-// check err once at the end.
-type reader struct {
-	msg     []byte
-	off     int
-	failure string // what could not be read at offset off; empty if nothing failed
+// parse decodes msg into m, which does not alias it. pglogrepl fails only on a truncated message, in some
+// cases with a panic. It ignores trailing bytes, so parse compares the size as well.
+func parse(m pglogrepl.MessageDecoder, msg []byte) (err error) {
+	defer func() {
+		if recover() != nil {
+			err = cutShort(msg)
+		}
+	}()
+
+	if m.Decode(msg[1:]) != nil {
+		return cutShort(msg)
+	}
+	if size := sizeOf(m); size != len(msg) {
+		return wrongSize(msg, size)
+	}
+	return nil
 }
 
-func (r *reader) ok() bool { return r.failure == "" }
+// The sizes of the messages that have no variable part, including the kind.
+const (
+	beginSize  = 21
+	commitSize = 26
+)
 
-func (r *reader) err(kind Kind) error {
-	if r.ok() {
-		return nil
+// sizeOf returns the encoded size of a message. Each constant counts the fixed fields and the strings' terminators.
+func sizeOf(m pglogrepl.MessageDecoder) (size int) {
+	switch m := m.(type) {
+	case *pglogrepl.OriginMessage:
+		size = 10 + len(m.Name)
+	case *pglogrepl.TypeMessage:
+		size = 7 + len(m.Namespace) + len(m.Name)
+	case *pglogrepl.TruncateMessage:
+		size = 6 + 4*len(m.RelationIDs)
+	case *pglogrepl.RelationMessage:
+		size = 10 + len(m.Namespace) + len(m.RelationName)
+		for _, c := range m.Columns {
+			size += 10 + len(c.Name)
+		}
 	}
-	return malformed(kind, r.off, r.failure)
+	return size
 }
-
-func (r *reader) fail(what string) {
-	if r.ok() {
-		r.failure = what
-	}
-}
-
-// bytes returns the next n bytes, which alias the message.
-func (r *reader) bytes(n uint32, what string) []byte {
-	if !r.ok() {
-		return nil
-	}
-	if uint64(n) > uint64(len(r.msg)-r.off) {
-		r.fail(what + " is truncated")
-		return nil
-	}
-
-	b := r.msg[r.off : r.off+int(n)]
-	r.off += int(n)
-	return b
-}
-
-func (r *reader) byte(what string) byte {
-	if b := r.bytes(1, what); b != nil {
-		return b[0]
-	}
-	return 0
-}
-
-func (r *reader) uint16(what string) uint16 {
-	if b := r.bytes(2, what); b != nil {
-		return binary.BigEndian.Uint16(b)
-	}
-	return 0
-}
-
-func (r *reader) uint32(what string) uint32 {
-	if b := r.bytes(4, what); b != nil {
-		return binary.BigEndian.Uint32(b)
-	}
-	return 0
-}
-
-func (r *reader) uint64(what string) uint64 {
-	if b := r.bytes(8, what); b != nil {
-		return binary.BigEndian.Uint64(b)
-	}
-	return 0
-}
-
-// string returns the bytes up to the next NUL, which alias the message.
-func (r *reader) string(what string) []byte {
-	if !r.ok() {
-		return nil
-	}
-
-	n := bytes.IndexByte(r.msg[r.off:], 0)
-	if n < 0 {
-		r.fail(what + " is not NUL-terminated")
-		return nil
-	}
-
-	s := r.msg[r.off : r.off+n]
-	r.off += n + 1
-	return s
-}
-
-// end fails if there are unread bytes.
-func (r *reader) end() {
-	if r.ok() && r.off != len(r.msg) {
-		r.fail(trailingBytes)
-	}
-}
-
-const trailingBytes = "trailing bytes after the message"

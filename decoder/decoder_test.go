@@ -252,7 +252,7 @@ func TestUpdatesAndDeletesAreSkipped(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for _, kind := range []Kind{KindUpdate, KindDelete} {
+	for _, kind := range []Kind{kindUpdate, kindDelete} {
 		got, err := d.Decode([]byte{byte(kind)})
 		if got != kind || err != nil || d.Event() != nil {
 			t.Errorf("%s: %s, %v, %v", kind, got, err, d.Event())

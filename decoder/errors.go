@@ -84,3 +84,15 @@ func (e *MalformedError) Error() string {
 var errEmpty = &MalformedError{What: "the message is empty"}
 
 func malformed(kind Kind, offset int, what string) error { return &MalformedError{kind, offset, what} }
+
+const trailingBytes = "trailing bytes after the message"
+
+func cutShort(msg []byte) error { return malformed(Kind(msg[0]), len(msg), "the message is truncated") }
+
+// wrongSize returns the error for a message that should have size bytes.
+func wrongSize(msg []byte, size int) error {
+	if len(msg) < size {
+		return cutShort(msg)
+	}
+	return malformed(Kind(msg[0]), size, trailingBytes)
+}

@@ -149,8 +149,8 @@ func FuzzRelation(f *testing.F) { fuzzKind(f, KindRelation) }
 func FuzzInsert(f *testing.F)   { fuzzKind(f, KindInsert) }
 func FuzzTruncate(f *testing.F) { fuzzKind(f, KindTruncate) }
 func FuzzMessage(f *testing.F)  { fuzzKind(f, KindMessage) }
-func FuzzOrigin(f *testing.F)   { fuzzKind(f, KindOrigin) }
-func FuzzType(f *testing.F)     { fuzzKind(f, KindType) }
+func FuzzOrigin(f *testing.F)   { fuzzKind(f, kindOrigin) }
+func FuzzType(f *testing.F)     { fuzzKind(f, kindType) }
 
 // FuzzStream decodes whole streams, so that mutated relations affect the rows that follow.
 func FuzzStream(f *testing.F) {

@@ -1,6 +1,11 @@
 package decoder
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pglogrepl"
+)
 
 // Kind is the first byte of a pgoutput message.
 type Kind uint8
@@ -13,34 +18,15 @@ const (
 	KindInsert   Kind = 'I'
 	KindTruncate Kind = 'T'
 	KindMessage  Kind = 'M'
-	KindOrigin   Kind = 'O'
-	KindType     Kind = 'Y'
-	KindUpdate   Kind = 'U'
-	KindDelete   Kind = 'D'
+	kindOrigin   Kind = 'O'
+	kindType     Kind = 'Y'
+	kindUpdate   Kind = 'U'
+	kindDelete   Kind = 'D'
 )
 
 func (k Kind) String() string {
-	switch k {
-	case KindBegin:
-		return "begin"
-	case KindCommit:
-		return "commit"
-	case KindRelation:
-		return "relation"
-	case KindInsert:
-		return "insert"
-	case KindTruncate:
-		return "truncate"
-	case KindMessage:
-		return "message"
-	case KindOrigin:
-		return "origin"
-	case KindType:
-		return "type"
-	case KindUpdate:
-		return "update"
-	case KindDelete:
-		return "delete"
+	if name := pglogrepl.MessageType(k).String(); name != "Unknown" {
+		return strings.ToLower(name)
 	}
 	return fmt.Sprintf("kind %q", byte(k))
 }

@@ -56,9 +56,9 @@ func (d *Decoder) decodeLarge(n int) (Kind, error) {
 		return kind, d.decodeLargeMessage()
 	case KindInsert:
 		return kind, d.decodeLargeInsert(n)
-	case KindUpdate, KindDelete:
+	case kindUpdate, kindDelete:
 		return kind, nil
-	case KindBegin, KindCommit, KindRelation, KindTruncate, KindOrigin, KindType:
+	case KindBegin, KindCommit, KindRelation, KindTruncate, kindOrigin, kindType:
 		if n > metadataLimit {
 			return kind, malformed(kind, 0, fmt.Sprintf("%d bytes exceed the limit for this message type", n))
 		}

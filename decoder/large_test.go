@@ -77,7 +77,7 @@ func TestDecodeLargeConsumesTheMessage(t *testing.T) {
 		{"begin", append([]byte{'B'}, whole...), trailingBytes},
 		{"begin of 2 MiB", append([]byte{'B'}, make([]byte, 2<<20)...), "exceed the limit"},
 		{"relation", relation, ""},
-		{"relation cut", relation[:40], "is not NUL-terminated"},
+		{"relation cut", relation[:40], "decode relation at byte 40: the message is truncated"},
 		{"relation of 2 MiB", append(clone(relation), make([]byte, 2<<20)...), "exceed the limit"},
 		{"unknown", append([]byte{'S'}, whole...), "unknown message"},
 		{"truncate", []byte{'T', 0, 0, 0, 1, 0, 0, 0, 0, 1}, ""},

@@ -1,6 +1,7 @@
 package decoder
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -87,18 +88,26 @@ func (d *Decoder) fromMessage() bool {
 }
 
 // decodeMessage handles a message from pg_logical_emit_message.
-func (d *Decoder) decodeMessage(r *reader) error {
-	flags := r.byte("flags")
-	lsn := pglogrepl.LSN(r.uint64("LSN"))
-	prefix := r.string("prefix")
-	content := r.bytes(r.uint32("length"), "content")
-	r.end()
-
-	m := d.messages
-	if m == nil || !m.accept(r.ok() && string(prefix) == m.prefix, flags) {
-		return r.err(KindMessage)
+func (d *Decoder) decodeMessage(msg []byte) error {
+	const prefixAt = 10 // the kind, the flags and the LSN precede the prefix
+	prefix, rest, _ := bytes.Cut(msg[min(prefixAt, len(msg)):], []byte{0})
+	if len(rest) < 4 || int64(binary.BigEndian.Uint32(rest)) > int64(len(rest)-4) {
+		d.kind = 0 // Event must not return the previous message
+		return cutShort(msg)
 	}
 
+	content := rest[4:]
+	if surplus := len(content) - int(binary.BigEndian.Uint32(rest)); surplus > 0 {
+		d.kind = 0
+		return wrongSize(msg, len(msg)-surplus)
+	}
+
+	m := d.messages
+	if m == nil || !m.accept(string(prefix) == m.prefix, msg[1]) {
+		return nil
+	}
+
+	lsn := pglogrepl.LSN(binary.BigEndian.Uint64(msg[2:]))
 	if limit := cmp.Or(m.options.MaxBytes, d.rowLimit); limit > 0 && len(content) > limit {
 		return m.oversized(lsn, len(content), limit)
 	}

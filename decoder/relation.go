@@ -6,47 +6,26 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pglogrepl"
+
 	"walrelay/outbox"
 )
 
 // decodeRelation handles a Relation message, which PostgreSQL sends before a table's first row in a
 // session and after each schema change, even within a transaction. The outbox is identified by
 // name, so a rename can change which relation it is.
-func (d *Decoder) decodeRelation(r *reader) error {
-	id := r.uint32("relation id")
-	schema := r.string("schema")
-	name := r.string("name")
-	r.byte("replica identity")
-
-	count := int(r.uint16("number of columns"))
-	if !r.ok() {
-		return r.err(KindRelation)
+func (d *Decoder) decodeRelation(msg []byte) error {
+	var m pglogrepl.RelationMessage
+	if err := parse(&m, msg); err != nil {
+		return err
 	}
+
+	id := m.RelationID
 	if id == 0 {
 		return malformed(KindRelation, 1, "relation id is 0")
 	}
 
-	ours := d.isOutbox(id, string(schema) == d.table.Schema && string(name) == d.table.Name)
-	var columns []Column
-	var text string // the names share one allocation
-	if ours {
-		columns = make([]Column, 0, min(count, len(r.msg)))
-		text = string(r.msg)
-	}
-
-	for ; count > 0 && r.ok(); count-- {
-		at := r.off + 1 // after the flags
-		if name, oid := r.column(); ours && r.ok() {
-			columns = append(columns, Column{text[at : at+len(name)], oid})
-		}
-	}
-
-	r.end()
-	if !r.ok() {
-		return r.err(KindRelation)
-	}
-
-	if !ours {
+	if !d.isOutbox(id, d.hasTableName(&m)) {
 		if id == d.renamed.oid && d.begin.FinalLSN >= d.renamed.to {
 			d.renamed.seen = true
 		}
@@ -64,6 +43,11 @@ func (d *Decoder) decodeRelation(r *reader) error {
 	delete(d.others, id)
 	d.other = 0
 
+	columns := make([]Column, len(m.Columns))
+	for i, c := range m.Columns {
+		columns[i] = Column{c.Name, c.DataType}
+	}
+
 	d.relation = d.describe(id, columns)
 	if d.relation.shapeErr != nil && d.current != nil {
 		d.relation = d.adapt(id, columns)
@@ -77,13 +61,8 @@ func (d *Decoder) decodeRelation(r *reader) error {
 	return nil
 }
 
-// column reads one column of a Relation message.
-func (r *reader) column() (name []byte, oid uint32) {
-	r.byte("column flags")
-	name = r.string("column name")
-	oid = r.uint32("column type")
-	r.uint32("column type modifier")
-	return name, oid
+func (d *Decoder) hasTableName(m *pglogrepl.RelationMessage) bool {
+	return m.Namespace == d.table.Schema && m.RelationName == d.table.Name
 }
 
 // describe resolves the column mapping.
@@ -189,23 +168,22 @@ const (
 
 // decodeType records the base type of a domain. For a domain, PostgreSQL sends the domain's OID
 // with the base type's name, and an empty schema for pg_catalog. Other types remain typeUser.
-func (d *Decoder) decodeType(r *reader) {
-	id := r.uint32("type id")
-	schema := r.string("schema")
-	name := r.string("name")
-	r.end()
+func (d *Decoder) decodeType(msg []byte) error {
+	var m pglogrepl.TypeMessage
+	if err := parse(&m, msg); err != nil || m.DataType < firstUnfixedOID {
+		return err
+	}
 
-	if !r.ok() || id < firstUnfixedOID {
-		return
+	if m.Namespace != "" || len(m.Name) > maxTypeName {
+		delete(d.types, m.DataType)
+		return nil
 	}
-	if len(schema) > 0 || len(name) > maxTypeName {
-		delete(d.types, id)
-		return
-	}
+
 	if len(d.types) >= maxTypes {
 		clear(d.types)
 	}
-	d.types[id] = string(name)
+	d.types[m.DataType] = m.Name
+	return nil
 }
 
 // More lists the columns to decode in addition to those of outbox.Columns.

@@ -39,10 +39,9 @@ func (d *Decoder) isOutbox(id uint32, named bool) bool {
 // MayBeOutbox reports whether a Relation message could describe the outbox, whenever its transaction
 // commits. It does not change the decoder. A malformed message could, so that Decode gets to reject it.
 func (d *Decoder) MayBeOutbox(relation []byte) bool {
-	r := reader{msg: relation}
-	r.byte("type")
-	id := r.uint32("relation id")
-	schema := r.string("schema")
-	name := r.string("name")
-	return !r.ok() || id == d.renamed.oid || string(schema) == d.table.Schema && string(name) == d.table.Name
+	var m pglogrepl.RelationMessage
+	if len(relation) == 0 || parse(&m, relation) != nil {
+		return true
+	}
+	return m.RelationID == d.renamed.oid || d.hasTableName(&m)
 }

@@ -349,6 +349,8 @@ func binaryTimestamp(b []byte) (time.Time, error) {
 
 // parseTimestamp parses the ISO format, 2026-11-30 10:00:00[.123456]+00[:30[:15]][ BC], or
 // infinity. If zone is nil, the text must have an offset; otherwise it is a local time in zone.
+//
+// A logical message can contain any text, and pgtype would read the offset +0530 as 530 hours.
 func parseTimestamp(text []byte, zone *time.Location) (time.Time, error) {
 	if string(text) == "infinity" || string(text) == "-infinity" {
 		return time.Time{}, nil
