@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/inbox"
+	"walrelay/test/harness"
 )
 
 // The consumer has finished one record of orders and none of payments when the caller's hook commits all that was polled.
@@ -56,7 +57,7 @@ func TestHookCommitsNothingUnfinished(t *testing.T) {
 			default:
 				client.Load().ForceRebalance()
 			}
-			eventually(t, "the hook committed", committed.Load)
+			harness.Eventually(t, "the hook committed", committed.Load)
 
 			offsets, err := kadm.NewClient(env.producer(t)).FetchOffsets(t.Context(), "billing")
 			check(t, err)

@@ -13,17 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
+	"walrelay/test/harness"
 )
-
-// eventually waits for less than the interval between two retry passes.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(50 * time.Second); !holds(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out before %s", what)
-		}
-	}
-}
 
 // gate is a handler that hangs in one event until it is opened.
 type gate struct {
@@ -80,8 +71,8 @@ func startHung(t *testing.T, opts ...kgo.Opt) *hungPartition {
 
 	assigned := kgo.OnPartitionsAssigned(func(_ context.Context, client *kgo.Client, _ map[string][]int32) { h.client.Store(client) })
 	h.stop = h.start(t, inbox.Consumer[pgx.Tx]{Handle: h.handle}, append(opts, assigned, kgo.WithHooks(h), kgo.AutoCommitInterval(time.Hour))...)
-	eventually(t, "the handler hung", h.entered.Load)
-	eventually(t, "the partition was paused", h.paused)
+	harness.Eventually(t, "the handler hung", h.entered.Load)
+	harness.Eventually(t, "the partition was paused", h.paused)
 	return h
 }
 
@@ -130,13 +121,13 @@ func TestRevokedPartitionIsCommittedAndResumed(t *testing.T) {
 
 	revoked.Store(false)
 	h.client.Load().ForceRebalance()
-	eventually(t, "the caller's hook ran", revoked.Load)
+	harness.Eventually(t, "the caller's hook ran", revoked.Load)
 	h.expectCommitted(t, 1)
 	if pausedWhenRevoked.Load() {
 		t.Error("the revoked partition is still paused")
 	}
 
-	eventually(t, "the queue was full again", h.paused)
+	harness.Eventually(t, "the queue was full again", h.paused)
 	close(h.open)
 	h.expectAllInOrder(t)
 }
@@ -147,7 +138,7 @@ func TestLostPartitionIsResumed(t *testing.T) {
 		resumed.Store(len(client.PauseFetchPartitions(nil)) == 0)
 	}))
 	h.failHeartbeat()
-	eventually(t, "the caller's hook found the partition resumed", resumed.Load)
+	harness.Eventually(t, "the caller's hook found the partition resumed", resumed.Load)
 	close(h.open)
 	h.expectAllInOrder(t)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
+	"walrelay/test/harness"
 )
 
 // fillPartitions creates the topic orders, with one event in each partition.
@@ -60,7 +61,7 @@ func (b *barrier) wait(ctx context.Context) error {
 
 func (b *barrier) await(t *testing.T, handlers int) {
 	t.Helper()
-	eventually(t, fmt.Sprint(handlers, " handlers ran"), func() bool { return int(b.arrived.Load()) >= handlers })
+	harness.Eventually(t, fmt.Sprint(handlers, " handlers ran"), func() bool { return int(b.arrived.Load()) >= handlers })
 }
 
 // Two consumers share the inbox, and therefore its limit.
@@ -90,7 +91,7 @@ func TestHandlerCanUseThePool(t *testing.T) {
 	startConsumer(t, c, env.broker, kgo.ConsumeTopics("orders"))
 	handlers.await(t, 3)
 	env.produce(t, payment("p", "second"))
-	eventually(t, "the payment was polled", func() bool { return polled.Load() == 2 })
+	harness.Eventually(t, "the payment was polled", func() bool { return polled.Load() == 2 })
 
 	// Process is not limited, and gets the remaining connection.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -164,10 +165,10 @@ func TestSecondPartitionReleasesAWaitingHandler(t *testing.T) {
 	retry := newGate("1")
 	var polled pollCounter
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: retry.handle}, kgo.AllowAutoTopicCreation(), kgo.WithHooks(&polled))
-	eventually(t, "the pass hung", retry.entered.Load)
+	harness.Eventually(t, "the pass hung", retry.entered.Load)
 
 	env.produce(t, record("b", "2"))
-	eventually(t, "the record was polled", func() bool { return polled.Load() > 0 })
+	harness.Eventually(t, "the record was polled", func() bool { return polled.Load() > 0 })
 	env.produce(t, payment("p", "3"))
 	env.await(t, sortedEffects, "b:2 p:3")
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
+	"walrelay/test/harness"
 )
 
 // lostReplicaAdvice returns the first group of pattern in the manual's section on lost replicas.
@@ -65,7 +66,7 @@ func TestIdleTimeoutReleasesTheClaimOfALostReplica(t *testing.T) {
 	balancer := kgo.Balancers(kgo.RangeBalancer())
 	lost := newGate("1")
 	startConsumer(t, inbox.Consumer[pgx.Tx]{Inbox: in, Handle: lost.handle}, env.broker, balancer, kgo.InstanceID("2"))
-	eventually(t, "the handler hung", lost.entered.Load)
+	harness.Eventually(t, "the handler hung", lost.entered.Load)
 
 	env.start(t, inbox.Consumer[pgx.Tx]{}, balancer, kgo.InstanceID("1"))
 	env.await(t, orderedEffects, "a:1 a:2")

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/inbox"
+	"walrelay/test/harness"
 )
 
 // pollCounter is a kgo plugin that counts the polled records.
@@ -43,7 +44,7 @@ func TestPollingStopsWhileTheQueuesAreFull(t *testing.T) {
 
 	expectPolled := func(want int32) {
 		t.Helper()
-		eventually(t, "the queues were full", func() bool { return polled.Load() >= want })
+		harness.Eventually(t, "the queues were full", func() bool { return polled.Load() >= want })
 		time.Sleep(200 * time.Millisecond) // no event shows that a poll does not happen
 		if got := polled.Load(); got != want {
 			t.Fatalf("%d records were polled, want %d", got, want)
@@ -101,7 +102,7 @@ func TestHungPartitionWithALargeFetchDelaysNoOther(t *testing.T) {
 
 	hung := newGate("0")
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: hung.handle}, kgo.FetchMaxBytes(10<<20), kgo.FetchMaxPartitionBytes(10<<20))
-	eventually(t, "the handler hung", hung.entered.Load)
+	harness.Eventually(t, "the handler hung", hung.entered.Load)
 	env.produce(t, payment("p", "second"))
 	env.await(t, orderedEffects, "p:first p:second")
 }

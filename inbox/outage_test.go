@@ -42,7 +42,7 @@ func TestOutageEndsForKeysThatNeverRecur(t *testing.T) {
 
 	service.over.Store(true)
 	env.produce(t, record("d", "4"))
-	eventually(t, "the stored events were handled", func() bool { return env.db.Text(t, claimCount) == "4" })
+	harness.Eventually(t, "the stored events were handled", func() bool { return env.db.Text(t, claimCount) == "4" })
 }
 
 // Every new event is blocked, so only a retry can show that the outage is over.
@@ -60,7 +60,7 @@ func TestOutageEndsForABusyKey(t *testing.T) {
 	var written []string
 	writeUntil := func(what string, holds func() bool) {
 		t.Helper()
-		eventually(t, what, func() bool {
+		harness.Eventually(t, what, func() bool {
 			id := fmt.Sprint(len(written))
 			written = append(written, "a:"+id)
 			check(t, producer.ProduceSync(t.Context(), record("a", id)).FirstErr())
@@ -75,7 +75,7 @@ func TestOutageEndsForABusyKey(t *testing.T) {
 	if took := time.Since(began); took < 7*time.Second {
 		t.Errorf("three retries within %s, want pauses of 2 s, 3 s and 2 s", took)
 	}
-	eventually(t, "the key caught up", func() bool { return env.db.Text(t, orderedEffects) == strings.Join(written, " ") })
+	harness.Eventually(t, "the key caught up", func() bool { return env.db.Text(t, orderedEffects) == strings.Join(written, " ") })
 }
 
 // The pass hangs in its first event, so the backlog reaches the other keys before it.
@@ -113,7 +113,7 @@ func TestSlowHandlerIsLogged(t *testing.T) {
 	log, output := captureLog()
 	slow := newGate("slow")
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: slow.handle, Log: log})
-	eventually(t, "the handler hung", slow.entered.Load)
+	harness.Eventually(t, "the handler hung", slow.entered.Load)
 
 	time.Sleep(time.Minute)
 	output.await(t, "event_id=slow")

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
+	"walrelay/test/harness"
 )
 
 var errBug = errors.New("bug")
@@ -47,7 +48,7 @@ func (o *logOutput) String() string {
 
 func (o *logOutput) await(t *testing.T, text string) {
 	t.Helper()
-	eventually(t, "the log had "+text, func() bool { return strings.Contains(o.String(), text) })
+	harness.Eventually(t, "the log had "+text, func() bool { return strings.Contains(o.String(), text) })
 }
 
 // backoffs lists the event of each backoff in a log.
@@ -80,7 +81,7 @@ func (env *testEnv) startAfterPass(t *testing.T, c inbox.Consumer[pgx.Tx]) (db *
 	env.conn = db
 	stop = env.start(t, c, kgo.AllowAutoTopicCreation())
 	// The first transaction checks the version of the functions.
-	eventually(t, "the pass ended", func() bool { return db.begun.Load() >= 2 && pool.Stat().AcquiredConns() == 0 })
+	harness.Eventually(t, "the pass ended", func() bool { return db.begun.Load() >= 2 && pool.Stat().AcquiredConns() == 0 })
 	return db, stop
 }
 
@@ -164,7 +165,7 @@ func TestCorrectedKeyReturnsToDirectHandling(t *testing.T) {
 
 	pass := newGate("slow")
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: pass.handle}, kgo.AllowAutoTopicCreation())
-	eventually(t, "the pass hung", pass.entered.Load)
+	harness.Eventually(t, "the pass hung", pass.entered.Load)
 	env.produce(t, record("a", "6"), record("a", "7"), record("a", "8"), record("a", "9"), payment("p", "10"))
 	env.await(t, orderedEffects+` WHERE event LIKE 'a:%'`, "a:1 a:2 a:3 a:4 a:5 a:6 a:7 a:8 a:9")
 	env.await(t, deadLetterCount, "1")
@@ -191,7 +192,7 @@ func TestKeyIsNotBlockedAgainAfterItsLastRetry(t *testing.T) {
 	env.await(t, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'transactionid'`, "1")
 
 	close(first.open)
-	eventually(t, "the pass had left the key", rest.entered.Load)
+	harness.Eventually(t, "the pass had left the key", rest.entered.Load)
 	_, err = rival.Exec(t.Context(), `ROLLBACK`)
 	check(t, err)
 	env.await(t, orderedEffects+` WHERE event LIKE 'a:%'`, "a:1 a:2")
@@ -208,7 +209,7 @@ func TestPassLogsOneSummary(t *testing.T) {
 		}
 		return last.handle(ctx, tx, e)
 	}})
-	eventually(t, "the pass reached the last event", last.entered.Load)
+	harness.Eventually(t, "the pass reached the last event", last.entered.Load)
 
 	stop()
 	if got := output.String(); strings.Count(got, "\n") != 1 || !strings.Contains(got, `"dead letters retried" handled=2 failed=3 stack=`) {
@@ -275,7 +276,7 @@ func TestPartitionDoesNotWaitForTheRetryOfThePass(t *testing.T) {
 	env.produce(t, record("b", "2"), payment("p", "3"))
 	retry := newGate("1")
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: retry.handle})
-	eventually(t, "the pass hung", retry.entered.Load)
+	harness.Eventually(t, "the pass hung", retry.entered.Load)
 
 	env.produce(t, record("a", "4"), record("b", "5"))
 	env.await(t, orderedEffects+` WHERE event LIKE 'b:%'`, "b:2 b:5")
@@ -294,7 +295,7 @@ func TestSlowRetriesLeaveTimeForASinglePartition(t *testing.T) {
 		return errBug
 	}})
 
-	eventually(t, "both were retried", func() bool { return len(starts) >= 2 })
+	harness.Eventually(t, "both were retried", func() bool { return len(starts) >= 2 })
 	first := <-starts
 	second := <-starts
 	if pause := second.Sub(first) - timeout; pause < timeout {

@@ -14,6 +14,7 @@ import (
 
 	"walrelay/router"
 	"walrelay/sink/auth"
+	"walrelay/test/harness"
 )
 
 func TestBrokersOfTwoClustersAreRefused(t *testing.T) {
@@ -161,8 +162,8 @@ func checkHangingAddress(t *testing.T, k *kafka, secure auth.TLSConfig) {
 	p.deliver("a")
 
 	for _, r := range []*running{p, transactional} {
-		eventually(t, "one bootstrap address", func() bool { return len(r.client.Load().SeedBrokers()) == 1 })
-		eventually(t, "a response", r.connectivity.connected)
+		harness.Eventually(t, "one bootstrap address", func() bool { return len(r.client.Load().SeedBrokers()) == 1 })
+		harness.Eventually(t, "a response", r.connectivity.connected)
 		if r.log.count("kafka unreachable") > 0 {
 			t.Error("the log reports an outage")
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/router"
+	"walrelay/test/harness"
 )
 
 func startShared(t *testing.T, k *kafka, opts ...kgo.Opt) *Shared {
@@ -85,7 +86,7 @@ func (s *source) send(topic string) {
 // result waits until the lane has no records, and returns the outcome of the last one.
 func (s *source) result() error {
 	s.t.Helper()
-	eventually(s.t, "the lane is empty", func() bool { return s.Outstanding() == 0 })
+	harness.Eventually(s.t, "the lane is empty", func() bool { return s.Outstanding() == 0 })
 	return s.acks.wait(s.t, int(s.sent))[s.sent-1]
 }
 
@@ -105,7 +106,7 @@ func TestLaneRecallsOnlyItsOwnRecords(t *testing.T) {
 	b := newSource(t, s)
 	a.send("missing")
 	b.send("missing")
-	eventually(t, "the topic is reported", func() bool { return a.Waiting()["missing"] == 1 })
+	harness.Eventually(t, "the topic is reported", func() bool { return a.Waiting()["missing"] == 1 })
 	if n := a.DiscardQueued(); n != 1 || a.Outstanding() != 0 || a.Waiting() != nil || b.Outstanding() != 1 {
 		t.Fatalf("%d records were recalled, and the lanes have %d and %d", n, a.Outstanding(), b.Outstanding())
 	}
@@ -124,7 +125,7 @@ func TestRejectionOfASharedBatchBlamesNoLane(t *testing.T) {
 	a := newSource(t, s)
 	b := newSource(t, s)
 	flushed := func(lane *source) error {
-		eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
+		harness.Eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
 		return lane.result()
 	}
 
@@ -187,7 +188,7 @@ func TestLaneWaitsForTheCanceledRecordsOfAnother(t *testing.T) {
 	a := newSource(t, s)
 	b := newSource(t, s)
 	flush := func(lane *source) {
-		eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
+		harness.Eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
 	}
 
 	a.send("shared")
@@ -227,7 +228,7 @@ func TestOverdueRequestPostponesAbandoning(t *testing.T) {
 	if err := s.state.replaceClient(s.canceled, "test"); err == nil || s.replacement.draining.Load() {
 		t.Fatalf("a canceled replacement returned %v, and draining is %t", err, s.replacement.draining.Load())
 	}
-	eventually(t, "the records are overdue", func() bool { return delayed.Overdue() && s.ages.oldest() >= overdueAge })
+	harness.Eventually(t, "the records are overdue", func() bool { return delayed.Overdue() && s.ages.oldest() >= overdueAge })
 
 	// This request becomes overdue only while the producer drains.
 	s.state.requests.OnBrokerWrite(kgo.BrokerMetadata{NodeID: 99}, int16(kmsg.Produce), 1, 0, 0, nil)

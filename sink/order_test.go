@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/router"
+	"walrelay/test/harness"
 )
 
 // delayedFailure blocks kgo between failing a batch and calling its promise.
@@ -101,7 +102,7 @@ func (r *running) admitted(t *testing.T, token uint64, rec router.Record) *Entry
 	t.Helper()
 	e := r.Acquire()
 	e.Record = rec
-	eventually(t, "the record is admitted", func() bool { return r.admit(e, r.acks, token) == nil })
+	harness.Eventually(t, "the record is admitted", func() bool { return r.admit(e, r.acks, token) == nil })
 	return e
 }
 

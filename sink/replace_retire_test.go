@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/router"
+	"walrelay/test/harness"
 )
 
 func TestClientForgetsATopicThatIsGone(t *testing.T) {
@@ -51,8 +52,8 @@ func TestClientForgetsATopicThatIsGone(t *testing.T) {
 			first := r.client.Load()
 			c.remove(t, k)
 			first.ForceMetadataRefresh()
-			eventually(t, "the client is replaced", func() bool { return r.client.Load() != first })
-			eventually(t, "no lookup is pending", func() bool { return r.topics.count(func(t *topic) bool { return t.requested.Load() }) == 0 })
+			harness.Eventually(t, "the client is replaced", func() bool { return r.client.Load() != first })
+			harness.Eventually(t, "no lookup is pending", func() bool { return r.topics.count(func(t *topic) bool { return t.requested.Load() }) == 0 })
 
 			if c.transactional {
 				if err := publish("kept"); !errors.Is(err, errTopicChanged) { // only Resume may obtain a producer epoch

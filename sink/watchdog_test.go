@@ -12,6 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/test/harness"
 )
 
 func TestAges(t *testing.T) {
@@ -112,7 +114,7 @@ func TestMetrics(t *testing.T) {
 	p := start(t, k, nil)
 	p.send(0, "t", "k", "v")
 	p.acks.wait(t, 1)
-	eventually(t, "the Acker has returned", func() bool { return p.Outstanding() == 0 })
+	harness.Eventually(t, "the Acker has returned", func() bool { return p.Outstanding() == 0 })
 
 	families, err := p.reg.Gather()
 	if err != nil {

@@ -72,7 +72,7 @@ contexts: [{name: test, context: {cluster: test, user: test, namespace: shop}}]
 current-context: test
 `, ports[2], token))
 
-	eventually(t, func() error {
+	harness.Retry(t, clusterLimit, func() error {
 		if !server.Running() {
 			t.Fatal("kube-apiserver exited")
 		}
@@ -85,16 +85,8 @@ current-context: test
 	return kubeconfig
 }
 
-func eventually(t *testing.T, attempt func() error) {
-	t.Helper()
-	deadline := time.Now().Add(3 * time.Minute)
-	for err := attempt(); err != nil; err = attempt() {
-		if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-		time.Sleep(250 * time.Millisecond)
-	}
-}
+// clusterLimit bounds each wait for the API server or a controller.
+const clusterLimit = 3 * time.Minute
 
 // run returns the standard output of helm or kubectl. The environment is empty apart from
 // kubeconfig, so that they cannot reach the developer's own cluster.

@@ -234,7 +234,7 @@ func TestAPIServerAcceptsChart(t *testing.T) {
 	plain := read(t, kubernetes)
 	all := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)
 	platform := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures, "-f", platformValues)
-	eventually(t, func() error { return validate(plain + all + platform) }) // CRDs take effect asynchronously
+	harness.Retry(t, clusterLimit, func() error { return validate(plain + all + platform) }) // CRDs take effect asynchronously
 	if validate(strings.Replace(plain, "replicas:", "replica:", 1)) == nil || validate(strings.Replace(plain, "drop: [ALL]", "", 1)) == nil {
 		t.Error("the server accepts an unknown field, or a pod that violates the restricted profile")
 	}

@@ -8,6 +8,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
 
@@ -16,7 +17,7 @@ import (
 func testRollouts(t *testing.T, cluster string) {
 	install := fixture.Program(t, program(t, "helm"), []string{"HOME=" + t.TempDir(), "KUBECONFIG=" + cluster},
 		"install", "shop", chart, "-f", exampleValues, "--set", "migration.enabled=true,env.RELAY_MODE=wal")
-	eventually(t, func() error {
+	harness.Retry(t, clusterLimit, func() error {
 		if setPendingPods(t, cluster, "shop-migrate", `{"phase": "Succeeded"}`) == 0 {
 			return fmt.Errorf("the migration has no pod: %s", install.Log())
 		}
@@ -25,16 +26,16 @@ func testRollouts(t *testing.T, cluster string) {
 	if install.Code(t) != 0 {
 		t.Fatalf("helm install: %s", install.Log())
 	}
-	eventually(t, func() error {
+	harness.Retry(t, clusterLimit, func() error {
 		setPendingPods(t, cluster, "shop", `{"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}`)
 		return checkPods(t, cluster, "Running wal", "Running wal")
 	})
 
 	mustRun(t, cluster, "helm", "upgrade", "shop", chart, "-f", exampleValues, "--set", "env.RELAY_MODE=invalid")
-	eventually(t, func() error { return checkPods(t, cluster, "Pending invalid", "Running wal", "Running wal") })
+	harness.Retry(t, clusterLimit, func() error { return checkPods(t, cluster, "Pending invalid", "Running wal", "Running wal") })
 
 	mustRun(t, cluster, "helm", "rollback", "shop", "1")
-	eventually(t, func() error { return checkPods(t, cluster, "Running wal", "Running wal") })
+	harness.Retry(t, clusterLimit, func() error { return checkPods(t, cluster, "Running wal", "Running wal") })
 }
 
 // setPendingPods sets the status of an application's pending pods, and returns their number.

@@ -26,7 +26,7 @@ func TestLeaderYieldsIfKafkaStopsResponding(t *testing.T) {
 			f := fixture.New(t, fixture.Set("RELAY_DELIVERY", delivery))
 			proxy := harness.NewProxy(t)
 			first := f.Relay(t, f.KafkaThrough(proxy)).Ready(t)
-			eventually(t, "the first relay streams", func() bool { return first.Status().Phase == "streaming" })
+			fixture.Await(t, "the first relay streams", func() bool { return first.Status().Phase == "streaming" })
 			second := f.Relay(t).Ready(t)
 			load := f.StartLoad(t, oracle.Load{Writers: 1, Pause: 200 * time.Millisecond})
 			f.Events(t, 5)
@@ -39,7 +39,7 @@ func TestLeaderYieldsIfKafkaStopsResponding(t *testing.T) {
 
 			proxy.Cut()
 			proxy.Resume()
-			eventually(t, "the first relay is a ready standby", func() bool { s := first.Status(); return s.Phase == "standby" && s.Ready })
+			fixture.Await(t, "the first relay is a ready standby", func() bool { s := first.Status(); return s.Phase == "standby" && s.Ready })
 			first.Stop(t)
 			second.Stop(t)
 			if v := f.Verify(t, append(all, w.Committed()...)); delivery == "exactly-once" && v.Duplicates > 0 {
@@ -95,7 +95,7 @@ func TestStandbyOffersOnItsWaitingConnection(t *testing.T) {
 	standby.OnRequest = func() bool { return true }
 	free := make(chan error, 1)
 	go func() { free <- standby.AwaitFree(ctx, func() {}) }()
-	eventually(t, "the standby offers to take over", func() bool {
+	fixture.Await(t, "the standby offers to take over", func() bool {
 		offered, _ := current.RequestTakeover(ctx)
 		return offered
 	})

@@ -28,12 +28,12 @@ func TestExpiredLeaseStopsProducing(t *testing.T) {
 	f.Events(t, 200)
 
 	first.Pause(t)
-	eventually(t, "the second relay streams", func() bool { return second.Status().Phase == "streaming" })
+	fixture.Await(t, "the second relay streams", func() bool { return second.Status().Phase == "streaming" })
 	stopped := f.DB.Text(t, "SELECT max(id) FROM outbox")
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL AND id <= "+stopped)
 
 	first.Continue(t)
-	eventually(t, "the first relay stands by", func() bool {
+	fixture.Await(t, "the first relay stands by", func() bool {
 		return strings.Contains(first.Log(), "standby: another relay holds the lock") || !first.Running()
 	})
 	fixture.Contains(t, first.Log(), `"reason":"lease"`)
@@ -58,7 +58,7 @@ func TestExpiredLeaseDiscardsBufferedRecords(t *testing.T) {
 	for _, l := range leaders {
 		l.f.Settled(t)
 		l.relay.Continue(t)
-		eventually(t, "the former leader stands by", func() bool { return strings.Contains(l.relay.Log(), "standby: another relay holds the lock") })
+		fixture.Await(t, "the former leader stands by", func() bool { return strings.Contains(l.relay.Log(), "standby: another relay holds the lock") })
 		ends, err := l.admin.ListEndOffsets(t.Context(), "orders")
 		if end, _ := ends.Lookup("orders", 0); err != nil || end.Offset != 3 {
 			t.Errorf("%s: the topic has %d records, want 3 (%v)", l.f.Config(t).Relay.Mode, end.Offset, err)
@@ -95,7 +95,7 @@ func suspendLeader(t *testing.T, mode string) *suspendedLeader {
 	standby := f.Relay(t).Ready(t)
 	outage := kafka.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotEnoughReplicas, Count: -1})
 	fixture.Commit(t, w, fixture.Order("a"))
-	eventually(t, "the leader retries", func() bool { return outage.Hits() > 0 })
+	fixture.Await(t, "the leader retries", func() bool { return outage.Hits() > 0 })
 
 	first.Pause(t)
 	fixture.Commit(t, w, fixture.Order("a"))

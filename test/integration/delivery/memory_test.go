@@ -34,7 +34,7 @@ func TestTableLockedUnderLoad(t *testing.T) {
 	b := f.Binary(t).Ready(t)
 
 	tries := map[string]bool{}
-	eventually(t, "as many rows are published as may wait for their mark, and marking was tried three times", func() bool {
+	fixture.Await(t, "as many rows are published as may wait for their mark, and marking was tried three times", func() bool {
 		s := b.Status(t)
 		if n := s.InFlight + s.Unsettled; n > maxUnsettled || s.InFlight > window {
 			t.Fatalf("bounded memory: %d rows are unsettled (limit %d), %d in flight", n, maxUnsettled, s.InFlight)
@@ -86,7 +86,7 @@ func TestHugeRow(t *testing.T) {
 
 	fixture.Commit(t, w, order("after"))
 	peak := 0
-	eventually(t, "the relay ends", func() bool {
+	fixture.Await(t, "the relay ends", func() bool {
 		peak = max(peak, fixture.PeakMemory(b.Pid()))
 		return !b.Running()
 	})

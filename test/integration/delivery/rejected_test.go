@@ -78,7 +78,7 @@ func rejected(t *testing.T, mode, onPoison string) (*fixture.Fixture, *oracle.Wr
 	batch[invalidAt].Payload = `"` + strings.Repeat("x", 5000) + `"`
 	kafka.Pause() // accumulate one batch
 	fixture.Commit(t, w, batch...)
-	eventually(t, "all of them are in flight", func() bool { return r.Status().InFlight == len(batch) })
+	fixture.Await(t, "all of them are in flight", func() bool { return r.Status().InFlight == len(batch) })
 	kafka.Resume()
 	return f, w, r, w.Committed()[1+invalidAt]
 }
@@ -121,7 +121,7 @@ func validBatchIsRejected(t *testing.T, mode string) {
 
 	kafka.Pause() // accumulate one batch
 	fixture.Commit(t, w, batch...)
-	eventually(t, "all of them are in flight", func() bool { return r.Status().InFlight == len(batch) })
+	fixture.Await(t, "all of them are in flight", func() bool { return r.Status().InFlight == len(batch) })
 
 	kafka.Resume()
 	f.Settled(t)
@@ -170,7 +170,7 @@ func limit(t *testing.T, f *fixture.Fixture, topic, bytes string) {
 		t.Fatal(err)
 	}
 
-	eventually(t, "the topic's limit is "+bytes, func() bool {
+	fixture.Await(t, "the topic's limit is "+bytes, func() bool {
 		configs, err := admin.DescribeTopicConfigs(ctx, topic)
 		if err != nil {
 			t.Fatal(err)

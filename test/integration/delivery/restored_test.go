@@ -91,7 +91,7 @@ func TestRestoreReusesRowID(t *testing.T) {
 	lost := f.Writer(t)
 	fixture.Commit(t, lost, order("lost"))
 	f.Events(t, 2)
-	eventually(t, "an update is deferred", func() bool { return r.Status().Unsettled == 1 })
+	fixture.Await(t, "an update is deferred", func() bool { return r.Status().Unsettled == 1 })
 
 	kafka.Pause()
 	restore() // the row is gone

@@ -7,7 +7,6 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pglogrepl"
 
@@ -32,19 +31,6 @@ func newEventID() (id outbox.EventID) {
 // insertRow takes an event id and a key.
 const insertRow = `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, payload) VALUES ($1, 'Order', $2, 'OrderPlaced', '{}')`
 
-// eventually polls a condition every 10 ms.
-func eventually(t *testing.T, what string, is func() bool) {
-	t.Helper()
-	limit := time.After(fixture.Limit)
-	for !is() {
-		select {
-		case <-time.After(10 * time.Millisecond):
-		case <-limit:
-			t.Fatalf("not within %v: %s", fixture.Limit, what)
-		}
-	}
-}
-
 // confirmed returns the slot's confirmed_flush_lsn.
 func confirmed(t *testing.T, f *fixture.Fixture) pglogrepl.LSN {
 	t.Helper()
@@ -66,7 +52,7 @@ func awaitFeedback(t *testing.T, f *fixture.Fixture) {
 	sql := "SELECT (SELECT reply_time FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid WHERE slot_name = '" + f.Slot + "')"
 	for range 2 {
 		before := f.DB.Text(t, sql)
-		eventually(t, "another status", func() bool {
+		fixture.Await(t, "another status", func() bool {
 			now := f.DB.Text(t, sql)
 			return now != "" && now != before
 		})

@@ -23,10 +23,10 @@ func TestRepeatedDisconnectsRaiseSenderTimeout(t *testing.T) {
 
 	streaming := func() bool { return r.Status().Phase == "streaming" }
 	for range 3 { // the first session made progress and does not count
-		eventually(t, "the relay streams", streaming)
+		fixture.Await(t, "the relay streams", streaming)
 		since := r.Status().Since
 		proxy.Cut()
-		eventually(t, "another session streams", func() bool { return streaming() && r.Status().Since.After(since) })
+		fixture.Await(t, "another session streams", func() bool { return streaming() && r.Status().Since.After(since) })
 	}
 	fixture.Contains(t, r.Log(), "raising wal_sender_timeout", "wal_sender_timeout=30s")
 

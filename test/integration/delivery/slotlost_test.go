@@ -60,7 +60,7 @@ func smallWAL(t *testing.T) *harness.Server {
 // loseSlot writes WAL until the slot is lost.
 func loseSlot(t *testing.T, f *fixture.Fixture) {
 	t.Helper()
-	eventually(t, "the slot is lost", func() bool {
+	fixture.Await(t, "the slot is lost", func() bool {
 		f.DB.Exec(t, "SELECT pg_logical_emit_message(false, 'fill', repeat('x', 1000000))")
 		f.DB.Exec(t, "SELECT pg_switch_wal()")
 		f.DB.Exec(t, "CHECKPOINT")

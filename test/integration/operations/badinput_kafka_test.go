@@ -42,7 +42,7 @@ func TestBrokerUnreachable(t *testing.T) {
 	f.Events(t, 1)
 	f.Settled(t)
 	r.await(t, "kafka reachable again", 1)
-	eventually(t, "/readyz to be 200", func() bool {
+	fixture.Await(t, "/readyz to be 200", func() bool {
 		code, _ := get(t, "http://"+started[1]+"/readyz")
 		return code == nethttp.StatusOK
 	})

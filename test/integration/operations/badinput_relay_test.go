@@ -5,11 +5,9 @@
 package operations
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"walrelay/postgres"
 	"walrelay/test/harness"
@@ -50,22 +48,7 @@ func launch(t *testing.T, environ []string, args ...string) process {
 // await waits until the output holds text n times.
 func (r process) await(t *testing.T, text string, n int) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("%d × %q in the output", n, text), func() bool { return strings.Count(r.Log(), text) >= n })
-}
-
-// eventually polls a condition every 20 ms.
-func eventually(t *testing.T, what string, is func() bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), fixture.Limit)
-	defer cancel()
-
-	for !is() {
-		select {
-		case <-ctx.Done():
-			t.Fatalf("waited for %s: %v", what, ctx.Err())
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
+	fixture.Await(t, fmt.Sprintf("%d × %q in the output", n, text), func() bool { return strings.Count(r.Log(), text) >= n })
 }
 
 // message checks the exit code and returns the final error, which must be the only line that is not
