@@ -6,7 +6,7 @@ VERSION  := $(shell git describe --tags --always --dirty 2>/dev/null || echo unk
 LDFLAGS  := -s -w -X main.version=$(VERSION)
 ARGS     ?=
 
-# The latest release, whose Go API must be preserved.
+# The latest release, whose documented Go names must be preserved.
 RELEASE  := 6a666abb
 
 # Build everything as it is released. A mix of settings would compile each package twice. With -trimpath, other
@@ -116,7 +116,7 @@ lint: ## Run gofmt, go vet and staticcheck
 	$(GO) tool staticcheck ./...
 
 .PHONY: apidiff
-apidiff: ## Check that the Go API is compatible with the latest release
+apidiff: ## Check that the documented Go names and the examples of the latest release still work
 	@GO=$(GO) test/apidiff/check.sh $(RELEASE)
 
 .PHONY: vuln

@@ -1,26 +1,42 @@
 #!/bin/sh
-# Fails if an importable package outside test/ has changed incompatibly since the given commit.
+# Fails if a documented Go name is missing or has another type than in the given commit, or if an example of that commit no longer builds.
 set -eu
 release=$1
 go=${GO:-go}
 cd "$(dirname "$0")/../.."
+list=$PWD/test/apidiff/documented.txt
 work=$PWD/.cache/apidiff
-mkdir -p "$work"
-GOBIN=$work "$go" install golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f
+rm -rf "$work"
+mkdir -p "$work/release" "$work/examples"
+trap 'rm -rf "$work/release" "$work/release.tar" "$work/examples"' EXIT
 
-# Without test/ in the old API, its packages count as additions. apidiff ignores internal packages.
-rm -rf "$work/source"
-mkdir "$work/source"
-git archive --output "$work/source.tar" "$release"
-tar -xf "$work/source.tar" -C "$work/source"
-rm -rf "$work/source/test" "$work/source/cmd" "$work/source/packaging" "$work/source/examples"
-(cd "$work/source" && ../apidiff -m -w ../old.api walrelay)
-rm -rf "$work/source" "$work/source.tar"
-"$work/apidiff" -m -incompatible "$work/old.api" walrelay > "$work/changes" 2> "$work/log" ||
-  { cat "$work/log" >&2; exit 1; }
+git archive --output "$work/release.tar" "$release"
+tar -xf "$work/release.tar" -C "$work/release"
+"$go" build -o "$work/apidiff" ./test/apidiff
+(cd "$work/release" && ../apidiff "$list") > "$work/old"
+"$work/apidiff" "$list" > "$work/new"
 
-if grep -vxFf test/apidiff/exceptions.txt "$work/changes"; then
-  echo "apidiff: incompatible with $release: restore these identifiers or add deprecated forwarders" >&2
+# A name that the release lacks was documented later.
+awk 'NR == FNR { now[$1] = $0; if ($2 == "missing") print; next }
+  $2 != "missing" && now[$1] != $0 { print "was: " $0; print "now: " ($1 in now ? now[$1] : $1 " missing") }' "$work/new" "$work/old" > "$work/changes"
+if [ -s "$work/changes" ]; then
+  cat "$work/changes" >&2
+  echo "apidiff: incompatible with $release: restore these names and their types" >&2
   exit 1
 fi
-echo "apidiff: compatible with $release ($(wc -l < "$work/changes") exceptions)"
+
+# The release's sample programs, its packages' examples and the complete programs in its manual become packages of this module.
+cp -R "$work"/release/examples/go/* "$work/examples"
+for file in "$work"/release/*/example_test.go; do
+  folder=$work/examples/$(basename "$(dirname "$file")")_example
+  mkdir "$folder"
+  cp "$file" "$folder/example.go"
+done
+awk -v examples="$work/examples" '/^```/ { file = "" }
+  previous == "```go" && $0 == "package main" { folder = examples "/manual" ++n; system("mkdir \"" folder "\""); file = folder "/main.go" }
+  file { print > file }
+  { previous = $0 }' "$work"/release/docs/*/*.md
+set -- "$work"/examples/*/
+"$go" build "$@"
+
+echo "apidiff: compatible with $release ($(wc -l < "$work/new") names, $# examples)"
