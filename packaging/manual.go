@@ -7,7 +7,7 @@ import (
 
 // copyManual copies the manual to dir. Its pages keep the paths that the relay's messages give.
 func copyManual(dir string) error {
-	for _, page := range []string{"README.md", "SECURITY.md", "UPGRADING.md"} {
+	for _, page := range []string{"CHANGELOG.md", "README.md", "SECURITY.md", "UPGRADING.md"} {
 		if err := copyFile(page, filepath.Join(dir, page)); err != nil {
 			return err
 		}

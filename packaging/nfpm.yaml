@@ -24,6 +24,7 @@ contents:
   - {src: LICENSE, dst: /usr/share/doc/walrelay/copyright, file_info: {mode: 0644}}
   - {src: licences, dst: /usr/share/doc/walrelay/licences, type: tree}
   - {src: docs, dst: /usr/share/doc/walrelay/docs, type: tree}
+  - {src: CHANGELOG.md, dst: /usr/share/doc/walrelay/CHANGELOG.md, file_info: {mode: 0644}}
   - {src: README.md, dst: /usr/share/doc/walrelay/README.md, file_info: {mode: 0644}}
   - {src: SECURITY.md, dst: /usr/share/doc/walrelay/SECURITY.md, file_info: {mode: 0644}}
   - {src: UPGRADING.md, dst: /usr/share/doc/walrelay/UPGRADING.md, file_info: {mode: 0644}}

@@ -101,7 +101,7 @@ func (p publication) packChart(out string) error {
 // writeNotes writes the text of the release's page, which is where users find the names in the registry.
 func (p publication) writeNotes(out string) error {
 	notes := fmt.Sprintf("- Image: `%s`\n- Helm chart: `%s/walrelay --version %s`\n\n"+
-		"See `docs/deploy/install.md` to install this release, and `UPGRADING.md` before you upgrade.\n", p.image(), p.charts(), p.number())
+		"See `docs/deploy/install.md` to install this release, and `CHANGELOG.md` and `UPGRADING.md` before you upgrade.\n", p.image(), p.charts(), p.number())
 	return os.WriteFile(filepath.Join(out, "release-notes.md"), []byte(notes), 0o644)
 }
 

@@ -9,7 +9,7 @@ import (
 	"walrelay/relay"
 )
 
-// The connections that stay open, as in docs/development/architecture.md.
+// The connections that stay open, as in docs/development/invariants.md.
 const (
 	sharedConnections = 5 // of one replica: pipeline.SharedConnections
 	streamConnections = 2

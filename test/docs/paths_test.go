@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-var pageReference = regexp.MustCompile(`(docs/[\w/-]+|UPGRADING)\.md(#[\w-]+)?`)
+var pageReference = regexp.MustCompile(`(docs/[\w/-]+|CHANGELOG|UPGRADING)\.md(#[\w-]+)?`)
 
 func TestTheProgramRefersToExistingPages(t *testing.T) {
 	texts := map[string]string{"a message": programTexts(t)}

@@ -88,7 +88,7 @@ func TestRelease(t *testing.T) {
 // checkManual checks that dir has every page to which a message of the program refers.
 func checkManual(t *testing.T, program, dir string) {
 	t.Helper()
-	pages := regexp.MustCompile(`docs/[a-z/-]+\.md|UPGRADING\.md`).FindAll(read(t, program), -1)
+	pages := regexp.MustCompile(`docs/[a-z/-]+\.md|CHANGELOG\.md|UPGRADING\.md`).FindAll(read(t, program), -1)
 	if len(pages) == 0 {
 		t.Fatal("the program refers to no page")
 	}
