@@ -265,11 +265,6 @@ func sizeOf(m pglogrepl.MessageDecoder) (size int) {
 		size = 7 + len(m.Namespace) + len(m.Name)
 	case *pglogrepl.TruncateMessage:
 		size = 6 + 4*len(m.RelationIDs)
-	case *pglogrepl.RelationMessage:
-		size = 10 + len(m.Namespace) + len(m.RelationName)
-		for _, c := range m.Columns {
-			size += 10 + len(c.Name)
-		}
 	}
 	return size
 }

@@ -1,7 +1,9 @@
 package decoder
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,17 +17,31 @@ import (
 // session and after each schema change, even within a transaction. The outbox is identified by
 // name, so a rename can change which relation it is.
 func (d *Decoder) decodeRelation(msg []byte) error {
-	var m pglogrepl.RelationMessage
-	if err := parse(&m, msg); err != nil {
-		return err
+	id, named, rest := d.relationHeader(msg)
+	if len(rest) < 3 { // the replica identity and the number of columns
+		return cutShort(msg)
 	}
-
-	id := m.RelationID
 	if id == 0 {
 		return malformed(KindRelation, 1, "relation id is 0")
 	}
 
-	if !d.isOutbox(id, d.hasTableName(&m)) {
+	count := int(binary.BigEndian.Uint16(rest[1:]))
+	columns := make([]Column, 0, min(count, len(rest)))
+	text := string(rest[3:]) // the names share one allocation; pglogrepl would need two for each column
+	for range count {
+		name, after, _ := strings.Cut(text[min(1, len(text)):], "\x00") // the flags precede the name
+		if len(after) < 8 {                                             // the type and its modifier
+			return cutShort(msg)
+		}
+
+		columns = append(columns, Column{name, binary.BigEndian.Uint32([]byte(after[:4]))})
+		text = after[8:]
+	}
+	if text != "" {
+		return wrongSize(msg, len(msg)-len(text))
+	}
+
+	if !d.isOutbox(id, named) {
 		if id == d.renamed.oid && d.begin.FinalLSN >= d.renamed.to {
 			d.renamed.seen = true
 		}
@@ -43,11 +59,6 @@ func (d *Decoder) decodeRelation(msg []byte) error {
 	delete(d.others, id)
 	d.other = 0
 
-	columns := make([]Column, len(m.Columns))
-	for i, c := range m.Columns {
-		columns[i] = Column{c.Name, c.DataType}
-	}
-
 	d.relation = d.describe(id, columns)
 	if d.relation.shapeErr != nil && d.current != nil {
 		d.relation = d.adapt(id, columns)
@@ -61,8 +72,16 @@ func (d *Decoder) decodeRelation(msg []byte) error {
 	return nil
 }
 
-func (d *Decoder) hasTableName(m *pglogrepl.RelationMessage) bool {
-	return m.Namespace == d.table.Schema && m.RelationName == d.table.Name
+// relationHeader returns the id of a Relation message, whether it has the outbox's name, and the bytes
+// after that name. rest is nil if the message ends before them.
+func (d *Decoder) relationHeader(msg []byte) (id uint32, named bool, rest []byte) {
+	if len(msg) < 5 {
+		return 0, false, nil
+	}
+
+	schema, rest, _ := bytes.Cut(msg[5:], []byte{0})
+	name, rest, _ := bytes.Cut(rest, []byte{0})
+	return binary.BigEndian.Uint32(msg[1:]), string(schema) == d.table.Schema && string(name) == d.table.Name, rest
 }
 
 // describe resolves the column mapping.

@@ -39,9 +39,6 @@ func (d *Decoder) isOutbox(id uint32, named bool) bool {
 // MayBeOutbox reports whether a Relation message could describe the outbox, whenever its transaction
 // commits. It does not change the decoder. A malformed message could, so that Decode gets to reject it.
 func (d *Decoder) MayBeOutbox(relation []byte) bool {
-	var m pglogrepl.RelationMessage
-	if len(relation) == 0 || parse(&m, relation) != nil {
-		return true
-	}
-	return m.RelationID == d.renamed.oid || d.hasTableName(&m)
+	id, named, rest := d.relationHeader(relation)
+	return rest == nil || id == d.renamed.oid || named
 }

@@ -10,7 +10,6 @@ import (
 func TestMayBeOutbox(t *testing.T) {
 	d := New(outbox.Table{Schema: "public", Name: "outbox"}, outbox.Columns{}, 0)
 	d.AcceptFormerNames(7, 100, 200)
-	const noColumns = "d\x00\x00" // the replica identity and the number of columns
 	for _, c := range []struct {
 		what  string
 		oid   uint32
@@ -24,7 +23,7 @@ func TestMayBeOutbox(t *testing.T) {
 		{"another table", 8, "public\x00orders\x00", false},
 		{"its name in another schema", 8, "tenant\x00outbox\x00", false},
 	} {
-		if got := d.MayBeOutbox(append(binary.BigEndian.AppendUint32([]byte{'R'}, c.oid), c.names+noColumns...)); got != c.want {
+		if got := d.MayBeOutbox(append(binary.BigEndian.AppendUint32([]byte{'R'}, c.oid), c.names...)); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.what, got, c.want)
 		}
 	}
