@@ -1,5 +1,6 @@
 // Package config loads every package's Config from the environment. Struct tags define each setting
 // once; "walrelay config", docs/reference/configuration.md and the check for misspelt names derive from them.
+// Users may not rely on this package.
 package config
 
 import (

@@ -349,3 +349,27 @@ func TestSettingsDocIsCurrent(t *testing.T) {
 		t.Error("the tables of settings in docs/reference/configuration.md are out of date: run make settings")
 	}
 }
+
+func TestEffectiveSettings(t *testing.T) {
+	cfg, _, err := Load([]string{
+		"DATABASE_URL=postgres://me:secret@db/shop", "KAFKA_BROKERS=a:1,b:2", "RELAY_MODE=WAL", "KAFKA_SASL_MECHANISM=plain",
+		"KAFKA_SASL_USERNAME=u", "KAFKA_SASL_PASSWORD=hush", "LOG_LEVEL=info",
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	got := map[string]Value{}
+	for _, v := range Effective(cfg) {
+		got[v.Name] = v
+	}
+
+	for name, want := range map[string]Value{
+		"DATABASE_URL": {Value: "postgres://me@db:5432/shop"}, "KAFKA_BROKERS": {Value: "a:1,b:2"}, "RELAY_MODE": {Value: "wal"},
+		"KAFKA_SASL_PASSWORD": {Value: "(set)"}, "LOG_LEVEL": {Value: "INFO", Default: true}, "RELAY_SWEEP_INTERVAL": {Value: "1m0s", Default: true},
+	} {
+		if want.Name = name; got[name] != want {
+			t.Errorf("%+v, want %+v", got[name], want)
+		}
+	}
+}

@@ -1,67 +1,51 @@
-package main
+package runner
 
 import (
-	"context"
-	"log/slog"
+	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/cmd/walrelay/internal/status"
 	"walrelay/config"
-	"walrelay/runner"
+	"walrelay/relay"
 	"walrelay/runner/http"
-	"walrelay/runner/memory"
+	"walrelay/runner/status"
+	"walrelay/runner/supervisor"
 )
 
-// newProcessFor is newProcess for the result of config.LoadAll.
-func newProcessFor(ctx context.Context, all []config.Pipeline, log *slog.Logger) (*process, error) {
-	limiter := memory.NewLimiter(all[0], log)
-	limiter.Resize(config.UsageOf(all))
-
-	if config.Single(all) {
-		cfg := all[0].Config
-		cfg.Kafka.TopicCounter = limiter
-		return newProcess(cfg, log, nil)
-	}
-
-	g, err := runner.NewGroup(all, cli.SelectedPipeline(ctx), log, limiter)
-	if err != nil {
-		return nil, config.Problems{err}
-	}
-
-	p := &process{relay: g}
-	return p, p.listen(all[0].Config.HTTP, http.Options{
-		Metrics: prometheus.Gatherers{processRegistry(), g},
+// groupRoutes serves the whole group, or the pipelines that a request selects.
+func (p *Process) groupRoutes(g *supervisor.Group, all []config.Pipeline) http.Options {
+	return http.Options{
+		Metrics: prometheus.Gatherers{p.newRegistry(), g},
 		Select: func(name, shard string) (http.Options, bool) {
-			members := slices.DeleteFunc(g.Pipelines(), func(m *runner.Pipeline) bool {
+			members := slices.DeleteFunc(g.Pipelines(), func(m *supervisor.Pipeline) bool {
 				return !config.Selects(name, m.Settings.Name) || shard != "" && shard != strconv.Itoa(m.Settings.Shard)
 			})
 			if len(members) == 1 && members[0].Settings.Name == name {
-				return http.Options{Ready: members[0].Ready, Status: func() any { return p.reporter(members[0].Settings, members[0].Status)() }}, true
+				return http.Options{Ready: members[0].Ready, Status: p.reporter(members[0].Settings, members[0].Status)}, true
 			}
 			configured := name == "" || slices.ContainsFunc(all, func(c config.Pipeline) bool { return c.Name == name })
-			return p.overviewEndpoints(members), len(members) > 0 || configured && shard == ""
+			return p.overviewRoutes(members), len(members) > 0 || configured && shard == ""
 		},
-	})
+	}
 }
 
-func (p *process) overviewEndpoints(members []*runner.Pipeline) http.Options {
+func (p *Process) overviewRoutes(members []*supervisor.Pipeline) http.Options {
 	return http.Options{
-		Ready:        func() error { return runner.Ready(members) },
-		ReplicaReady: func() error { return runner.ReplicaReady(members) },
+		Ready:        func() error { return supervisor.Ready(members) },
+		ReplicaReady: func() error { return supervisor.ReplicaReady(members) },
 		Overview: func(filter string, limit int) any {
 			info := p.info()
 			reports := make([]status.Report, len(members))
-			databases := make(map[string]status.Target) // by URL, because parsing one reads files
+			databases := make(map[string]status.Report) // by URL, because parsing one reads files
 			for i, m := range members {
 				url := m.Settings.Config.Database.URL
 				db, known := databases[url]
 				if !known {
-					db.Database, db.Servers = status.DatabaseOf(url)
+					db.SetDatabase(status.DatabaseOf(url))
 					databases[url] = db
 				}
 
@@ -71,4 +55,24 @@ func (p *process) overviewEndpoints(members []*runner.Pipeline) http.Options {
 			return status.NewOverview(info, reports, status.View{Filter: filter, Limit: limit}, time.Now()).Body()
 		},
 	}
+}
+
+// reporter returns a function that reports on one relay of the process.
+func (p *Process) reporter(of config.Pipeline, current func() relay.Status) func() any {
+	fixed := status.NewReport(of)
+	return func() any {
+		s := fixed
+		s.Status = current()
+		s.ProcessInfo = p.info()
+		s.Classify(time.Now())
+		return s
+	}
+}
+
+func (p *Process) info() status.ProcessInfo {
+	info := status.ProcessInfo{Version: p.options.Version, PID: os.Getpid(), PIDScope: status.PIDScope()}
+	if p.options.LogLevel != nil {
+		info.LogLevel = strings.ToLower(p.options.LogLevel.Level().String())
+	}
+	return info
 }

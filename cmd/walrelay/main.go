@@ -3,8 +3,6 @@ package main
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"io"
 	"os"
 	"slices"
@@ -13,20 +11,31 @@ import (
 
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/compare"
+	"walrelay/cmd/walrelay/internal/config"
 	"walrelay/cmd/walrelay/internal/deadletters"
+	"walrelay/cmd/walrelay/internal/demo"
 	"walrelay/cmd/walrelay/internal/doctor"
+	"walrelay/cmd/walrelay/internal/healthcheck"
 	"walrelay/cmd/walrelay/internal/importer"
 	"walrelay/cmd/walrelay/internal/inspect"
+	"walrelay/cmd/walrelay/internal/loglevel"
 	"walrelay/cmd/walrelay/internal/migrate"
+	"walrelay/cmd/walrelay/internal/pause"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
+	"walrelay/cmd/walrelay/internal/reshard"
+	"walrelay/cmd/walrelay/internal/run"
+	"walrelay/cmd/walrelay/internal/selection"
 	"walrelay/cmd/walrelay/internal/slots"
 	"walrelay/cmd/walrelay/internal/status"
-	"walrelay/config"
+	versioncmd "walrelay/cmd/walrelay/internal/version"
 )
 
+// version is set by the linker (Makefile, Dockerfile, packaging).
+var version string
+
 func main() {
-	cli.Version = version
 	os.Exit(execute(context.Background(), os.Args[1:], os.Stdout, os.Stderr))
 }
 
@@ -39,39 +48,12 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 
 	cmd, err := root.ExecuteContextC(ctx)
 	if log, ok := root.ErrOrStderr().(*cli.LogQueue); ok { // a blocked log must not prevent the exit
-		log.Finish(func() { printError(cmd, err, stderr) })
+		log.Finish(func() { cli.PrintError(cmd, err, stderr) })
 	} else {
-		printError(cmd, err, stderr)
+		cli.PrintError(cmd, err, stderr)
 	}
 
-	switch {
-	case err == nil:
-		return cli.ExitOK
-	case errors.As(err, new(config.Problems)), errors.As(err, new(*cli.UsageError)):
-		return cli.ExitConfig
-	}
-	return cli.ExitFailure
-}
-
-// printError prints the error with which a command has ended, if the command has not done so.
-func printError(cmd *cobra.Command, err error, stderr io.Writer) {
-	if err == nil || errors.Is(err, cli.ErrReported) {
-		return
-	}
-	stderr = cli.ErrorOutput(cmd, os.Environ(), printer.EscapingWriter{Raw: stderr})
-
-	var problems config.Problems
-	switch {
-	case errors.As(err, &problems):
-		fmt.Fprintf(stderr, "walrelay: the configuration has %s; \"walrelay config\" lists every variable:\n", printer.Count(len(problems), "problem"))
-		for _, p := range problems {
-			fmt.Fprintln(stderr, printer.FoldList(stderr, "  "+p.Error()))
-		}
-	case errors.As(err, new(*cli.UsageError)):
-		fmt.Fprintf(stderr, "walrelay: %v\n", err)
-	default:
-		fmt.Fprintf(stderr, "walrelay: %s\n", printer.FoldList(stderr, cli.WithHints(cmd, err.Error())))
-	}
+	return cli.ExitCode(err)
 }
 
 func newRoot() *cobra.Command {
@@ -121,21 +103,22 @@ Exit codes:
 		SilenceErrors: true,
 	})
 
-	addSection(root, "Everyday commands", migrate.Command(), doctor.Command(), runCommand(), status.Command(), deadletters.Command(), configCommand())
-	addSection(root, "Evaluating and migrating", demoCommand(), compareCommand(), inspect.Command(), importer.Command())
-	addSection(root, "Maintenance and recovery", audit.Command(), replay.Command(), deadletters.PauseCommand(), deadletters.ResumeCommand(),
-		slots.Command(), slots.ReshardCommand())
-	root.AddCommand(tracedCommand(), status.LogLevelCommand(), status.HealthcheckCommand(), versionCommand())
+	release := versioncmd.Resolve(version)
+	addSection(root, "Everyday commands",
+		migrate.Command(), doctor.Command(), run.Command(release), status.Command(release), deadletters.Command(), config.Command())
+	addSection(root, "Evaluating and migrating", demo.Command(release), compare.Command(), inspect.Command(), importer.Command())
+	addSection(root, "Maintenance and recovery", audit.Command(), replay.Command(), pause.Command(), pause.ResumeCommand(), slots.Command(), reshard.Command())
+	root.AddCommand(compare.TracedCommand(release), loglevel.Command(), healthcheck.Command(), versioncmd.Command(release))
 	root.CompletionOptions.HiddenDefaultCmd = true
 
 	pipeline := root.PersistentFlags().String("pipeline", "", "act on this `name` in RELAY_PIPELINES, or this schema.table of OUTBOX_TABLES")
-	root.PersistentPreRunE = func(cmd *cobra.Command, args []string) error {
-		escapeOutput(cmd, args)
-		return selectPipeline(cmd, *pipeline)
+	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
+		escapeOutput(cmd)
+		return selection.Apply(cmd, *pipeline)
 	}
 
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return &cli.UsageError{Err: fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
+		return cli.Usagef("%w\nsee: %s --help", err, cmd.CommandPath())
 	})
 	return root
 }
@@ -151,7 +134,7 @@ func addSection(root *cobra.Command, title string, commands ...*cobra.Command) {
 
 // escapeOutput filters a command's standard output. Exempt are the commands that show only their
 // own data, in colour or binary form, and those whose SQL is piped into psql.
-func escapeOutput(cmd *cobra.Command, _ []string) {
+func escapeOutput(cmd *cobra.Command) {
 	if !cmd.Hidden && !slices.Contains([]string{"demo", "compare", "print", "role", "inbox"}, cmd.Name()) {
 		cmd.SetOut(printer.EscapingWriter{Raw: cmd.OutOrStdout()})
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/cmd/walrelay/internal/status"
+	"walrelay/runner/status"
 )
 
 func TestStatusRequestsItsView(t *testing.T) {

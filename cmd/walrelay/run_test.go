@@ -234,3 +234,20 @@ func (p *logPipe) await(t *testing.T, pattern *regexp.Regexp) string {
 		}
 	}
 }
+
+func TestRunExitsAlthoughItsLogIsBlocked(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs PostgreSQL: not with -short")
+	}
+
+	broker := harness.FakeKafka(t, localdev.BrokerOptions{})
+	t.Setenv("DATABASE_URL", harness.Postgres(t).URL("missing"))
+	t.Setenv("KAFKA_BROKERS", broker.Addr())
+	t.Setenv("HTTP_ADDR", "off")
+
+	unread, out := io.Pipe()
+	defer unread.Close()
+	if code := execute(t.Context(), []string{"run"}, io.Discard, out); code != cli.ExitFailure {
+		t.Errorf("exit code %d, want %d", code, cli.ExitFailure)
+	}
+}

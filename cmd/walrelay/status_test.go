@@ -2,7 +2,6 @@ package main
 
 import (
 	"encoding/json"
-	"log/slog"
 	nethttp "net/http"
 	"net/http/httptest"
 	"strings"
@@ -10,23 +9,9 @@ import (
 	"time"
 
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/config"
 	"walrelay/relay"
 	"walrelay/relay/monitor"
 )
-
-func TestStepLevel(t *testing.T) {
-	for _, c := range []struct {
-		from slog.Level
-		step int
-		want slog.Level
-	}{{slog.LevelInfo, 1, slog.LevelDebug}, {slog.LevelDebug, 1, slog.LevelDebug}, {slog.LevelInfo, -1, slog.LevelWarn},
-		{slog.LevelError, -1, slog.LevelError}, {slog.LevelError, 1, slog.LevelWarn}} {
-		if got := cli.StepLevel(c.from, c.step); got != c.want {
-			t.Errorf("%v by %d: %v, want %v", c.from, c.step, got, c.want)
-		}
-	}
-}
 
 func TestFinalErrorFollowsLogFormat(t *testing.T) {
 	for name, env := range map[string]map[string]string{
@@ -79,30 +64,6 @@ func TestStatusOfAnEmbeddedRelay(t *testing.T) {
 		server.Close()
 		if !strings.Contains(text, c.text) || strings.Contains(text, "database") || !strings.Contains(asJSON, c.state) {
 			t.Errorf("want %q and %s, and no database:\n%s%s", c.text, c.state, text, asJSON)
-		}
-	}
-}
-
-func TestEffectiveSettings(t *testing.T) {
-	cfg, _, err := config.Load([]string{
-		"DATABASE_URL=postgres://me:secret@db/shop", "KAFKA_BROKERS=a:1,b:2", "RELAY_MODE=WAL", "KAFKA_SASL_MECHANISM=plain",
-		"KAFKA_SASL_USERNAME=u", "KAFKA_SASL_PASSWORD=hush", "LOG_LEVEL=info",
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	got := map[string]config.Value{}
-	for _, v := range config.Effective(cfg) {
-		got[v.Name] = v
-	}
-
-	for name, want := range map[string]config.Value{
-		"DATABASE_URL": {Value: "postgres://me@db:5432/shop"}, "KAFKA_BROKERS": {Value: "a:1,b:2"}, "RELAY_MODE": {Value: "wal"},
-		"KAFKA_SASL_PASSWORD": {Value: "(set)"}, "LOG_LEVEL": {Value: "INFO", Default: true}, "RELAY_SWEEP_INTERVAL": {Value: "1m0s", Default: true},
-	} {
-		if want.Name = name; got[name] != want {
-			t.Errorf("%+v, want %+v", got[name], want)
 		}
 	}
 }

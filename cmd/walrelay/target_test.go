@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/cmd/walrelay/internal/status"
 	"walrelay/config"
+	"walrelay/runner/status"
 )
 
 func TestCommandsVerifyTheRelay(t *testing.T) {
@@ -53,7 +53,7 @@ func TestCommandsVerifyTheRelay(t *testing.T) {
 func TestStatusListsAllHosts(t *testing.T) {
 	var of config.Pipeline
 	of.Config.Database.URL = "postgres://relay@db:5432,127.0.0.1:1/shop"
-	report := status.NewStatusReport(of)
+	report := status.NewReport(of)
 	report.Table = "public.outbox"
 	relay := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(report) }))
 	defer relay.Close()

@@ -1,6 +1,7 @@
 // Package discovery turns OUTBOX_TABLES into pipelines: it finds the matching tables, names their
 // slots and publications, applies the slot and connection budgets, and cleans up after dropped tables.
 // Its only record is a comment on each publication, so replicas and commands reach the same result.
+// Users may not rely on this package.
 package discovery
 
 import (

@@ -1,4 +1,5 @@
 // Package http serves the relay's read-only endpoints: metrics, health probes and the status page.
+// Users may not rely on it.
 package http
 
 import (

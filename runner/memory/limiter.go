@@ -1,4 +1,5 @@
 // Package memory sets Go's soft memory limit from RELAY_MEMORY_LIMIT and from what the process runs.
+// Users may not rely on it.
 package memory
 
 import (

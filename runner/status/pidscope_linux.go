@@ -6,9 +6,9 @@ import (
 	"os"
 )
 
-// PidScope identifies the running kernel and the PID namespace of this process. A PID refers to
+// PIDScope identifies the running kernel and the PID namespace of this process. A PID refers to
 // the same process for two programs only if their scopes are equal. It is empty if unknown.
-func PidScope() string {
+func PIDScope() string {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return ""

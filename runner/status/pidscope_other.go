@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PidScope identifies the running kernel: macOS and the BSDs have no PID namespaces. It is empty
+// PIDScope identifies the running kernel: macOS and the BSDs have no PID namespaces. It is empty
 // if unknown.
-func PidScope() string {
+func PIDScope() string {
 	for _, name := range []string{"kern.bootsessionuuid", "kern.boottime"} {
 		if boot, err := unix.SysctlRaw(name); err == nil {
 			sum := sha256.Sum256(boot)

@@ -1,10 +1,14 @@
+// Package status defines the report that /status serves: the state of one relay, or an overview of several.
+// Users may rely on its JSON, but not on its Go names.
 package status
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
 	"walrelay/config"
+	"walrelay/postgres"
 	"walrelay/relay"
 )
 
@@ -24,6 +28,7 @@ type Report struct {
 	Pipelines []Report       `json:"pipelines,omitempty"`
 }
 
+// ProcessInfo describes the process that serves a report.
 type ProcessInfo struct {
 	Version  string `json:"version"`
 	PID      int    `json:"pid"`
@@ -55,8 +60,8 @@ func (s Report) Body() any {
 	}{s.Ready, s.ProcessInfo, s.Summary, s.Pipelines}
 }
 
-// name identifies a relay in an overview.
-func (s Report) name() string {
+// Name identifies a relay in an overview.
+func (s Report) Name() string {
 	if s.Shard == "" {
 		return s.Pipeline
 	}
@@ -70,4 +75,20 @@ func (s Report) RunsAny(names []string) bool {
 			slices.ContainsFunc(names, func(name string) bool { return slices.Contains(s.Summary.Names, name) })
 	}
 	return slices.ContainsFunc(names, func(name string) bool { return config.Selects(name, s.Pipeline) })
+}
+
+// NewReport returns the part of a report that the configuration determines.
+func NewReport(of config.Pipeline) Report {
+	s := Report{Pipeline: of.Name, Pooled: of.Pooled(), Settings: config.Effective(of.Config)}
+	s.SetDatabase(DatabaseOf(of.Config.Database.URL))
+	return s
+}
+
+// DatabaseOf returns the database name and each host:port of a connection string.
+func DatabaseOf(url string) (name string, servers []string) {
+	db, err := postgres.ParseURL(url)
+	if err != nil {
+		return "", nil
+	}
+	return cmp.Or(db.Database, db.User), postgres.Addresses(&db.Config)
 }

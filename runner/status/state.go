@@ -2,6 +2,7 @@ package status
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -9,20 +10,21 @@ import (
 	"walrelay/postgres/settle"
 )
 
+// The values of Report.State besides the phases of a relay.
 const (
 	stateFailed      = "failed"
 	stateNotReady    = "not ready"
 	stateNoLeader    = "no leader"
 	statePaused      = "paused"
-	stateLagging     = "lagging"
+	StateLagging     = "lagging"
 	stateNeedsAction = "needs action"
 	stateRecentError = "recent error"
-	stateTopicPaused = "topic paused"
+	StateTopicPaused = "topic paused"
 	stateElsewhere   = "leader elsewhere"
 )
 
 // problemStates are the states that come with a problem, most urgent first.
-var problemStates = []string{stateFailed, stateNotReady, stateNoLeader, stateLagging, stateNeedsAction, stateRecentError, statePaused, stateTopicPaused}
+var problemStates = []string{stateFailed, stateNotReady, stateNoLeader, StateLagging, stateNeedsAction, stateRecentError, statePaused, StateTopicPaused}
 
 const (
 	lagLimit    = time.Minute     // a pipeline with an older pending row is lagging
@@ -63,21 +65,21 @@ func (s *Report) Classify(now time.Time) {
 		s.State = stateNoLeader
 		problems = orElse(problems, "No relay is active: nothing is published")
 	case s.measuredLag(now) > lagLimit:
-		s.State = stateLagging
-		text := "The oldest row has been pending for " + durationText(s.lag())
+		s.State = StateLagging
+		text := "The oldest row has been pending for " + DurationText(s.Lag())
 		if elsewhere {
 			text += "; another relay is the leader"
 		}
 		problems = slices.Insert(problems, 0, text)
-	case s.slotLag() > lagLimit:
-		s.State = stateLagging
-		problems = orElse(problems, "The slot has been lagging for "+durationText(s.slotLag()))
+	case s.SlotLag() > lagLimit:
+		s.State = StateLagging
+		problems = orElse(problems, "The slot has been lagging for "+DurationText(s.SlotLag()))
 	case len(s.ToDo) > len(s.PausedTopics): // each paused topic has one entry
 		s.State = stateNeedsAction
 	case recentError:
 		s.State = stateRecentError
 	case len(s.PausedTopics) > 0:
-		s.State = stateTopicPaused
+		s.State = StateTopicPaused
 	case elsewhere:
 		s.State = stateElsewhere
 	default:
@@ -97,16 +99,16 @@ func orElse(problems []string, text string) []string {
 	return problems
 }
 
-// lag returns the age of the oldest pending row, or 0 if none is known.
-func (s *Report) lag() time.Duration {
+// Lag returns the age of the oldest pending row, or 0 if none is known.
+func (s *Report) Lag() time.Duration {
 	if s.Oldest == nil || s.Pending != nil && *s.Pending == 0 {
 		return 0
 	}
 	return time.Duration(*s.Oldest * float64(time.Second))
 }
 
-// slotLag returns the lag of the slot in time, or 0 if none is known.
-func (s *Report) slotLag() time.Duration {
+// SlotLag returns the lag of the slot in time, or 0 if none is known.
+func (s *Report) SlotLag() time.Duration {
 	if s.Slot == nil || s.LagSeconds == nil {
 		return 0
 	}
@@ -127,9 +129,9 @@ func (s *Report) deadLetters() (rows int64) {
 // another relay may have published the row.
 func (s *Report) measuredLag(now time.Time) time.Duration {
 	if s.Counted == nil {
-		return s.lag()
+		return s.Lag()
 	}
-	return s.lag() - max(0, now.Sub(*s.Counted))
+	return s.Lag() - max(0, now.Sub(*s.Counted))
 }
 
 // rank orders classified reports: problems by urgency, then busy pipelines, then the rest.
@@ -145,4 +147,17 @@ func stateRank(state string) int {
 		return i
 	}
 	return len(problemStates) + 1
+}
+
+// DurationText rounds d more coarsely the longer it is.
+func DurationText(d time.Duration) string {
+	switch {
+	case d < 0:
+		return "0s"
+	case d < time.Hour:
+		return d.Round(time.Second).String()
+	case d < 48*time.Hour:
+		return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
+	}
+	return fmt.Sprintf("%d days", int(d.Hours()/24))
 }

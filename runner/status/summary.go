@@ -92,7 +92,7 @@ func (sum *Summary) add(s *Report) {
 		sum.Problems++
 	}
 
-	if reason := s.pollingReason(); reason != "" {
+	if reason := s.PollingReason(); reason != "" {
 		if sum.Polled == nil {
 			sum.Polled = make(map[string]int)
 		}
@@ -112,8 +112,8 @@ func (sum *Summary) add(s *Report) {
 	}
 }
 
-// pollingReason returns why the pipeline polls although it is allowed to stream, or "".
-func (s *Report) pollingReason() string {
+// PollingReason returns why the pipeline polls although it is allowed to stream, or "".
+func (s *Report) PollingReason() string {
 	if s.Poll == nil || s.Poll.Because == "" {
 		return ""
 	}
@@ -122,7 +122,7 @@ func (s *Report) pollingReason() string {
 
 // matches takes a filter in lower case.
 func (s *Report) matches(filter string) bool {
-	return slices.ContainsFunc([]string{s.name(), s.Database, s.Table, s.State, s.Problem}, func(text string) bool {
+	return slices.ContainsFunc([]string{s.Name(), s.Database, s.Table, s.State, s.Problem}, func(text string) bool {
 		return strings.Contains(strings.ToLower(text), filter)
 	})
 }

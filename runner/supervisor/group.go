@@ -1,7 +1,8 @@
-// Package runner runs several relays in one process: one for each pipeline, shard and discovered
-// table. It divides them among replicas. An error that would make a single relay exit restarts
-// only that relay.
-package runner
+// Package supervisor keeps the relays of one process running: one for each pipeline, shard and discovered
+// table. Users may not rely on it.
+//
+// It divides the relays among replicas. An error that would make a single relay exit restarts only that relay.
+package supervisor
 
 import (
 	"context"

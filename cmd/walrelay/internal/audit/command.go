@@ -2,7 +2,6 @@ package audit
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -73,15 +72,15 @@ not affect the exit code.`,
 
 			switch flags := cmd.Flags(); {
 			case flags.Changed("event-id") && eventID == "":
-				return &cli.UsageError{Err: errors.New("--event-id is empty")}
+				return cli.Usagef("--event-id is empty")
 			case flags.Changed("aggregate-id") && aggregateID == "":
-				return &cli.UsageError{Err: errors.New("--aggregate-id is empty")}
+				return cli.Usagef("--aggregate-id is empty")
 			case eventID != "" && (flags.Changed("since") || flags.Changed("until") || aggregateID != ""):
-				return &cli.UsageError{Err: errors.New("--event-id cannot be combined with --since, --until or --aggregate-id")}
+				return cli.Usagef("--event-id cannot be combined with --since, --until or --aggregate-id")
 			case !since.Before(until.Time):
-				return &cli.UsageError{Err: errors.New("--since must be before --until")}
+				return cli.Usagef("--since must be before --until")
 			case examples < 0 || examples > 10_000:
-				return &cli.UsageError{Err: errors.New("--examples must be between 0 and 10000")}
+				return cli.Usagef("--examples must be between 0 and 10000")
 			}
 
 			o := Options{Since: since.Time, Until: until.Time, AggregateID: aggregateID, IgnoreValues: ignoreValues, Examples: examples}
@@ -145,7 +144,7 @@ func runAudit(cmd *cobra.Command, o Options, eventID string, output auditOutput)
 	}
 
 	if output.json {
-		err = printIndentedJSON(cmd.OutOrStdout(), report)
+		err = printer.IndentedJSON(cmd.OutOrStdout(), report)
 	} else {
 		printAudit(cmd.OutOrStdout(), report, cli.Program(cmd.Context()))
 	}
@@ -159,13 +158,6 @@ func warnOfAuditSettings(ctx context.Context, stderr io.Writer, o Options, cfg c
 		unneeded = []string{"ROUTER_SCHEMA_REGISTRY_URL"}
 	}
 	return cli.WarnOfOtherSettings(ctx, stderr, cfg, "Correct the settings and repeat the audit before any replay.", unneeded...)
-}
-
-func printIndentedJSON[T any](w io.Writer, value T) error {
-	enc := json.NewEncoder(w)
-	enc.SetEscapeHTML(false)
-	enc.SetIndent("", "  ")
-	return enc.Encode(value)
 }
 
 // LimitAuditMemory tunes the garbage collector for a number of concurrent audits.
@@ -280,10 +272,10 @@ func printExamples(w io.Writer, title string, all []Example, of int64) {
 
 	fmt.Fprintf(w, "\n%s\n", title)
 	for _, e := range all {
-		fmt.Fprintf(w, "  %s  row %s  key %q  %s", cli.Word(e.EventID), cli.Word(e.RowID), printer.Clip(e.Key, 40), e.Topic)
+		fmt.Fprintf(w, "  %s  row %s  key %q  %s", printer.Word(e.EventID), printer.Word(e.RowID), printer.Clip(e.Key, 40), e.Topic)
 		switch {
 		case e.AfterAt != nil:
-			fmt.Fprintf(w, " %d/%d, after %s at offset %d", e.Locations[0].Partition, e.Locations[0].Offset, cli.Word(e.After), e.AfterAt.Offset)
+			fmt.Fprintf(w, " %d/%d, after %s at offset %d", e.Locations[0].Partition, e.Locations[0].Offset, printer.Word(e.After), e.AfterAt.Offset)
 		case e.Differs != "":
 			fmt.Fprintf(w, ": %s differs at %s %d/%d", e.Differs, e.Locations[0].Topic, e.Locations[0].Partition, e.Locations[0].Offset)
 		case e.Times > 0:

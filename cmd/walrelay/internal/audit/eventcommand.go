@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/postgres/shard"
 	"walrelay/postgres/slot"
@@ -28,7 +29,7 @@ func auditEvent(ctx context.Context, out io.Writer, o EventOptions, cfg config.C
 	case err != nil:
 		return err
 	case asJSON:
-		err = printIndentedJSON(out, event)
+		err = printer.IndentedJSON(out, event)
 	default:
 		printEvent(out, event, cli.Program(ctx), cfg.Relay.AfterPublish)
 	}

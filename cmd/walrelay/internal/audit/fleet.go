@@ -120,7 +120,7 @@ func (s *auditSummary) print(w io.Writer, o Options, program string) error {
 	fmt.Fprintf(w, "%s from %s to %s, %d with findings\n\n", printer.Count(s.tables, "table"), since, until, len(s.rows))
 
 	const header = "PIPELINE\tPUBLISHED\tON KAFKA\tMISSING\tMISMATCHED\tUNVERIFIED\tDUPLICATED\tOUT OF ORDER"
-	if err := cli.PrintColumns(w, header, append(s.rows, auditRow("in all", &s.total))); err != nil {
+	if err := printer.Table(w, header, append(s.rows, auditRow("in all", &s.total))); err != nil {
 		return err
 	}
 	if n := s.total.Unroutable; n > 0 {

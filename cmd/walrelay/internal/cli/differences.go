@@ -23,7 +23,6 @@ import (
 	"walrelay/sink"
 	"walrelay/sink/clusterid"
 	"walrelay/sink/kafkameta"
-	"walrelay/sink/seeds"
 )
 
 // adviceTimeout limits the wait for Kafka if the answer serves only a message.
@@ -73,13 +72,11 @@ func WarnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Confi
 
 // FetchMetadata describes the cluster and some topics, without creating them. It returns nil unless Kafka responds promptly.
 func FetchMetadata(ctx context.Context, kafka sink.Config, topics ...string) *kmsg.MetadataResponse {
-	opts, err := kafka.Connect(slog.New(slog.DiscardHandler))
-	if err != nil || len(kafka.Brokers) == 0 { // without addresses, the client would try localhost
+	if len(kafka.Brokers) == 0 { // the client would try localhost
 		return nil
 	}
 
-	opts = append(opts, kgo.SeedBrokers(kafka.Brokers...), kgo.ClientID(kafka.ClientID), kgo.DisableClientMetrics())
-	client, err := seeds.NewClient(opts, kgo.RequestRetries(len(kafka.Brokers)))
+	client, err := KafkaClient(kafka, slog.New(slog.DiscardHandler), kgo.RequestRetries(len(kafka.Brokers)))
 	if err != nil {
 		return nil
 	}

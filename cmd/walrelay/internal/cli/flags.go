@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -71,4 +72,31 @@ func (v *singleValue) Set(text string) error {
 	}
 	v.given = &text
 	return v.Value.Set(text)
+}
+
+// CommandGroup adds subcommands to cmd, which prints its help if none is given.
+func CommandGroup(cmd *cobra.Command, others ...*cobra.Command) *cobra.Command {
+	cmd.Args = NoArgs
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
+	cmd.AddCommand(others...)
+	return cmd
+}
+
+// NoArgs rejects positional arguments and suggests a similarly named subcommand.
+func NoArgs(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+
+	text := fmt.Sprintf("unknown command %q", cmd.CommandPath()+" "+args[0])
+	if cmd.HasSubCommands() {
+		cmd.SuggestionsMinimumDistance = 2
+		if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
+			text += ": did you mean " + strings.Join(near, " or ") + "?"
+		}
+	} else {
+		text = fmt.Sprintf("%s takes no arguments, but got %q", cmd.CommandPath(), args[0])
+	}
+
+	return Usagef("%s\nsee: %s --help", text, cmd.CommandPath())
 }

@@ -13,14 +13,14 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/config"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
 
 type fleetKey struct{}
 
 // EnterFleet makes a command act on all tables of the named pipeline's OUTBOX_TABLES.
 func EnterFleet(cmd *cobra.Command, name string) {
-	cmd.SetContext(context.WithValue(context.WithValue(cmd.Context(), PipelineKey{}, name), fleetKey{}, true))
+	cmd.SetContext(context.WithValue(context.WithValue(cmd.Context(), pipelineKey{}, name), fleetKey{}, true))
 }
 
 // ActsOnFleet reports whether the command acts on all tables of OUTBOX_TABLES.
@@ -35,11 +35,11 @@ func FindFleet(ctx context.Context, optional ...string) (*fleet.Fleet, error) {
 	}
 
 	name := SelectedPipeline(ctx)
-	resolved := runner.Resolve(ctx, all, name)
+	resolved := supervisor.Resolve(ctx, all, name)
 	return fleet.New(TemplateOf(all, name), resolved.Pipelines, resolved.Errors)
 }
 
-// TemplateOf returns the pipeline whose OUTBOX_TABLES covers a selection that selectPipeline has accepted.
+// TemplateOf returns the pipeline whose OUTBOX_TABLES covers a selection that package selection has accepted.
 func TemplateOf(all []config.Pipeline, selection string) config.Pipeline {
 	return all[slices.IndexFunc(all, func(p config.Pipeline) bool { return config.Selects(p.Name, selection) })]
 }
@@ -64,7 +64,7 @@ func WithFleet(cmd *cobra.Command, optional []string, do func(f *fleet.Fleet, li
 	switch failed := f.Err(); {
 	case failed == nil:
 		return err
-	case err == nil || errors.Is(err, ErrReported): // errReported would hide the failed tables
+	case err == nil || errors.Is(err, ErrReported): // ErrReported would hide the failed tables
 		return failed
 	default:
 		return errors.Join(err, failed)
@@ -84,4 +84,12 @@ func PipelineNames(tables []config.Pipeline) (names []string) {
 		names = append(names, p.Name)
 	}
 	return names
+}
+
+// NoTableError reports that OUTBOX_TABLES matches no table for a selection.
+func NoTableError(selection string) error {
+	if selection == "" {
+		return errors.New("no table matches OUTBOX_TABLES: create a matching schema, then run walrelay migrate up")
+	}
+	return fmt.Errorf("--pipeline: OUTBOX_TABLES matches no table for %q: walrelay status lists the pipelines", selection)
 }

@@ -55,7 +55,7 @@ func AdjustOnSignals(log *slog.Logger, level *slog.LevelVar) (stop func()) {
 			if sig == syscall.SIGUSR2 {
 				step = -1
 			}
-			next := StepLevel(level.Level(), step)
+			next := stepLevel(level.Level(), step)
 			level.Set(next)
 			// Log the confirmation at a level that is not filtered out.
 			log.Log(context.Background(), max(next, slog.LevelInfo), "log level changed", "log_level", strings.ToLower(next.String()))
@@ -69,8 +69,8 @@ func AdjustOnSignals(log *slog.Logger, level *slog.LevelVar) (stop func()) {
 	}
 }
 
-// StepLevel moves step positions through levels, stopping at either end.
-func StepLevel(level slog.Level, step int) slog.Level {
+// stepLevel moves step positions through Levels, stopping at either end.
+func stepLevel(level slog.Level, step int) slog.Level {
 	at := 0
 	for i, l := range Levels {
 		if level <= l {
@@ -80,9 +80,9 @@ func StepLevel(level slog.Level, step int) slog.Level {
 	return Levels[min(max(at+step, 0), len(Levels)-1)]
 }
 
-// ErrorOutput returns the writer for a command's final error. For "run" with LOG_FORMAT=json, the
+// errorOutput returns the writer for a command's final error. For "run" with LOG_FORMAT=json, the
 // error is written as JSON like the rest of the log.
-func ErrorOutput(cmd *cobra.Command, environ []string, stderr io.Writer) io.Writer {
+func errorOutput(cmd *cobra.Command, environ []string, stderr io.Writer) io.Writer {
 	if cmd == nil || cmd.Name() != "run" {
 		return stderr
 	}
@@ -92,13 +92,13 @@ func ErrorOutput(cmd *cobra.Command, environ []string, stderr io.Writer) io.Writ
 	}
 
 	log, _ := NewAdjustableLogger(config.Log{Format: "json"}, stderr)
-	return LogWriter{log}
+	return logWriter{log}
 }
 
-// LogWriter logs each line written to it as an error. SQL stays in the entry that introduces it.
-type LogWriter struct{ log *slog.Logger }
+// logWriter logs each line written to it as an error. SQL stays in the entry that introduces it.
+type logWriter struct{ log *slog.Logger }
 
-func (l LogWriter) Write(text []byte) (int, error) {
+func (l logWriter) Write(text []byte) (int, error) {
 	var entries []string
 	afterSQL := false
 	for line := range strings.Lines(string(text)) {
@@ -119,4 +119,17 @@ func (l LogWriter) Write(text []byte) (int, error) {
 	}
 
 	return len(text), nil
+}
+
+func NewLogger(cfg config.Log, w io.Writer) *slog.Logger {
+	log, _ := NewAdjustableLogger(cfg, w)
+	return log
+}
+
+// formatDuration makes JSON logs show "1.5s" instead of 1500000000.
+func formatDuration(_ []string, a slog.Attr) slog.Attr {
+	if a.Value.Kind() == slog.KindDuration {
+		a.Value = slog.StringValue(a.Value.Duration().String())
+	}
+	return a
 }

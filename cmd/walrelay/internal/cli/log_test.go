@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -29,9 +30,22 @@ func TestLoggedSQLCanBePasted(t *testing.T) {
 		var out strings.Builder
 		log := NewLogger(config.Log{Format: format}, &out)
 		log.Warn(remedy, "remedy", remedy, "error", errors.New(remedy))
-		fmt.Fprintln(LogWriter{log}, remedy)
+		fmt.Fprintln(logWriter{log}, remedy)
 		if strings.Count(out.String(), want) != 4 {
 			t.Errorf("want %q in the message, both attributes and the error at exit:\n%s", want, &out)
+		}
+	}
+}
+
+func TestStepLevel(t *testing.T) {
+	for _, c := range []struct {
+		from slog.Level
+		step int
+		want slog.Level
+	}{{slog.LevelInfo, 1, slog.LevelDebug}, {slog.LevelDebug, 1, slog.LevelDebug}, {slog.LevelInfo, -1, slog.LevelWarn},
+		{slog.LevelError, -1, slog.LevelError}, {slog.LevelError, 1, slog.LevelWarn}} {
+		if got := stepLevel(c.from, c.step); got != c.want {
+			t.Errorf("%v by %d: %v, want %v", c.from, c.step, got, c.want)
 		}
 	}
 }

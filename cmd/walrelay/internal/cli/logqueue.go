@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	LogWriteTimeout = time.Second // how long the relay waits for a line to be written
-	MaxQueuedLines  = 1000
+	logWriteTimeout = time.Second // how long the relay waits for a line to be written
+	maxQueuedLines  = 1000
 )
 
 // LogQueue keeps a blocked log from stopping the relay. Writes are synchronous, so that a crash loses no line, until
-// one blocks for LogWriteTimeout. Lines are then queued, and dropped if the queue is full, until the reader has caught up.
+// one blocks for logWriteTimeout. Lines are then queued, and dropped if the queue is full, until the reader has caught up.
 type LogQueue struct {
 	out    io.Writer
 	format string // of the line that reports the dropped ones
@@ -39,7 +39,7 @@ func (q *LogQueue) Write(line []byte) (int, error) {
 	defer q.mu.Unlock()
 
 	queued := q.queued.Load()
-	if queued >= MaxQueuedLines || q.dropped.Load() > 0 {
+	if queued >= maxQueuedLines || q.dropped.Load() > 0 {
 		if q.dropped.Add(1) == 1 {
 			q.enqueueLocked(q.reportDropped)
 		}
@@ -54,7 +54,7 @@ func (q *LogQueue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// Finish calls write after the queued lines, and waits for all of them for at most LogWriteTimeout.
+// Finish calls write after the queued lines, and waits for all of them for at most logWriteTimeout.
 func (q *LogQueue) Finish(write func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -81,7 +81,7 @@ func (q *LogQueue) enqueueLocked(write func()) {
 func (q *LogQueue) waitLocked() {
 	select {
 	case <-q.last:
-	case <-time.After(LogWriteTimeout):
+	case <-time.After(logWriteTimeout):
 	}
 }
 

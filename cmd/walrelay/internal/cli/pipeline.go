@@ -1,16 +1,16 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"net/url"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"walrelay/config"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
 
 // IsTable reports whether a pipeline was created by OUTBOX_TABLES. Other names have no dot.
@@ -36,33 +36,35 @@ func EnterPipeline(cmd *cobra.Command, p config.Pipeline) error {
 		}
 	}
 
-	cmd.SetContext(context.WithValue(cmd.Context(), PipelineKey{}, p.Name))
+	SelectPipeline(cmd, p.Name)
 	return nil
 }
 
-type PipelineKey struct{}
+type pipelineKey struct{}
 
 // SelectedPipeline returns the pipeline that the command acts on, or "".
 func SelectedPipeline(ctx context.Context) string {
-	name, _ := ctx.Value(PipelineKey{}).(string)
+	name, _ := ctx.Value(pipelineKey{}).(string)
 	return name
 }
 
 // Program returns the start of a suggested command, including the selected pipeline.
-func Program(ctx context.Context) string { return runner.Program(SelectedPipeline(ctx)) }
+func Program(ctx context.Context) string { return supervisor.Program(SelectedPipeline(ctx)) }
 
 // WithHints adds the selected pipeline to the commands that a message suggests.
 func WithHints(cmd *cobra.Command, message string) string {
 	if cmd == nil || cmd.Context() == nil {
 		return message
 	}
-	return runner.Hints(SelectedPipeline(cmd.Context()), message)
+	return supervisor.Hints(SelectedPipeline(cmd.Context()), message)
 }
 
-// RelayURL returns the URL of an endpoint of the running relay, for the selected pipeline.
-func RelayURL(ctx context.Context, cfg config.HTTP, path string) string {
-	if name := SelectedPipeline(ctx); name != "" {
-		path += "?pipeline=" + url.QueryEscape(name)
-	}
-	return "http://" + reachableAddr(cfg.Addr) + path
+// SelectPipeline records the pipeline that the command acts on, without changing the environment.
+func SelectPipeline(cmd *cobra.Command, name string) {
+	cmd.SetContext(context.WithValue(cmd.Context(), pipelineKey{}, name))
+}
+
+// TablesOf returns OUTBOX_TABLES or, if that is unset, OUTBOX_TABLE.
+func TablesOf(cfg config.Config) string {
+	return cmp.Or(strings.Join(cfg.Pipelines.Tables, ","), cfg.Outbox.Table)
 }

@@ -11,8 +11,8 @@ const (
 	RunningRelay   Scope = "running relay"   // through HTTP, so it also works without the settings
 	AllPipelines   Scope = "all pipelines"   // and all their tables
 	WholeDatabase  Scope = "whole database"  // it looks for tables itself
-	EachTable      Scope = "each table"      // of one pipeline; see migrateTables
-	AllTables      Scope = "all tables"      // of one pipeline; see actsOnFleet
+	EachTable      Scope = "each table"      // of one pipeline; see migrate.ForEachTable
+	AllTables      Scope = "all tables"      // of one pipeline; see ActsOnFleet
 	OneTable       Scope = "one table"       // it changes or publishes events, or drops a slot, so the table must be named
 	ShardableTable Scope = "shardable table" // one that does not come from OUTBOX_TABLES
 )
@@ -20,16 +20,19 @@ const (
 // The keys of the annotations.
 const (
 	ScopeKey  = "scope"
-	onlyIfKey = "scope only if" // names a boolean flag, without which the scope is oneTable
-	unlessKey = "scope unless"  // names a flag with which the scope is oneTable
+	onlyIfKey = "scope only if" // names a boolean flag, without which the scope is OneTable
+	unlessKey = "scope unless"  // names a flag with which the scope is OneTable
 )
 
+// ActsOn returns the annotations of a command with scope s.
 func ActsOn(s Scope) map[string]string { return map[string]string{ScopeKey: string(s)} }
 
+// ActsOnAllTablesIf declares the scope AllTables if a boolean flag is set, and otherwise OneTable.
 func ActsOnAllTablesIf(flag string) map[string]string {
 	return map[string]string{ScopeKey: string(AllTables), onlyIfKey: flag}
 }
 
+// ActsOnAllTablesUnless declares the scope OneTable if a flag is given, and otherwise AllTables.
 func ActsOnAllTablesUnless(flag string) map[string]string {
 	return map[string]string{ScopeKey: string(AllTables), unlessKey: flag}
 }

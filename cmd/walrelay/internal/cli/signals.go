@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// DuplicateSignalWindow is how long a repeated signal is ignored. timeout(1) and some supervisors
+// duplicateSignalWindow is how long a repeated signal is ignored. timeout(1) and some supervisors
 // signal the process and then its process group.
-const DuplicateSignalWindow = 250 * time.Millisecond
+const duplicateSignalWindow = 250 * time.Millisecond
 
 // Hangup returns the signal that a closed terminal sends, unless it is ignored, as under nohup.
 func Hangup() []os.Signal {
@@ -46,7 +46,7 @@ func StopOnSignals(ctx context.Context, log *slog.Logger, abort func(), further 
 					first = time.Now()
 					cancel()
 				case sig == syscall.SIGHUP: // both the shell and the kernel send one
-				case time.Since(first) > DuplicateSignalWindow:
+				case time.Since(first) > duplicateSignalWindow:
 					log.Warn("stopping at once: unconfirmed events will be redelivered", "signal", sig.String())
 					signal.Stop(signals) // a third signal now kills the process
 					abort()

@@ -1,4 +1,4 @@
-package main
+package cli
 
 import (
 	"log/slog"
@@ -7,13 +7,14 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"walrelay/cmd/walrelay/internal/cli"
 )
+
+// waitTimeout bounds waits that normally take milliseconds.
+const waitTimeout = 30 * time.Second
 
 func TestSecondSignalEndsTheWait(t *testing.T) {
 	aborted := make(chan struct{})
-	ctx, stop := cli.StopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) })
+	ctx, stop := StopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) })
 	defer stop()
 
 	interrupt := func() {
@@ -34,7 +35,7 @@ func TestSecondSignalEndsTheWait(t *testing.T) {
 	select {
 	case <-aborted:
 		t.Fatal("a duplicate signal aborted the shutdown")
-	case <-time.After(cli.DuplicateSignalWindow + 50*time.Millisecond):
+	case <-time.After(duplicateSignalWindow + 50*time.Millisecond):
 	}
 
 	interrupt()
@@ -48,7 +49,7 @@ func TestSecondSignalEndsTheWait(t *testing.T) {
 func TestHangupStopsButNeverAborts(t *testing.T) {
 	defer signal.Reset(syscall.SIGHUP, syscall.SIGPIPE)
 	aborted := make(chan struct{})
-	ctx, stop := cli.StopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) }, syscall.SIGHUP)
+	ctx, stop := StopOnSignals(t.Context(), slog.New(slog.DiscardHandler), func() { close(aborted) }, syscall.SIGHUP)
 	defer stop()
 
 	for range 3 {
@@ -60,15 +61,15 @@ func TestHangupStopsButNeverAborts(t *testing.T) {
 		select {
 		case <-aborted:
 			t.Fatal("a repeated hangup aborted the shutdown")
-		case <-time.After(cli.DuplicateSignalWindow):
+		case <-time.After(duplicateSignalWindow):
 		}
 	}
 
-	if len(cli.Hangup()) != 1 {
+	if len(Hangup()) != 1 {
 		t.Error("a command would not handle SIGHUP")
 	}
 	signal.Ignore(syscall.SIGHUP)
-	if len(cli.Hangup()) != 0 {
+	if len(Hangup()) != 0 {
 		t.Error("a command would handle SIGHUP under nohup")
 	}
 }

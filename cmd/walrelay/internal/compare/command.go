@@ -1,4 +1,4 @@
-package main
+package compare
 
 import (
 	"context"
@@ -16,10 +16,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/cmd/walrelay/internal/compare"
-	"walrelay/cmd/walrelay/internal/demo"
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/internal/localdev"
+	"walrelay/runner"
 	"walrelay/runner/memory"
 )
 
@@ -27,13 +27,13 @@ type compareFlags struct {
 	demo       bool
 	modes      []string
 	html, json string
-	compare.Options
+	Options
 }
 
-func compareCommand() *cobra.Command {
+func Command() *cobra.Command {
 	var f compareFlags
 	var names []string
-	for _, m := range compare.All() {
+	for _, m := range All() {
 		names = append(names, m.Name)
 	}
 
@@ -99,7 +99,7 @@ func (f *compareFlags) check(names []string) error {
 }
 
 func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err error) {
-	terminal := demo.Terminal(stderr)
+	terminal := printer.WantsColor(stderr)
 	f.Logf = func(format string, args ...any) {
 		if terminal {
 			fmt.Fprint(stderr, "\r\x1b[K")
@@ -148,7 +148,7 @@ func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err e
 	f.Relay = []string{self, tracedName}
 	f.Modes = f.modes
 
-	report, err := compare.Run(ctx, f.Options)
+	report, err := Run(ctx, f.Options)
 	f.Status("")
 	if err != nil {
 		if ctx.Err() != nil {
@@ -161,7 +161,7 @@ func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err e
 }
 
 // write writes the report in the requested formats.
-func (f *compareFlags) write(r *compare.Report, stdout io.Writer) error {
+func (f *compareFlags) write(r *Report, stdout io.Writer) error {
 	var errs []error
 	if f.html != "" {
 		errs = append(errs, toFile(f.html, r.HTML))
@@ -231,8 +231,8 @@ func (s *servers) close() error {
 
 const tracedName = "run-traced"
 
-// tracedCommand returns the hidden command that compare runs as the relay under test.
-func tracedCommand() *cobra.Command {
+// TracedCommand returns the hidden command that compare runs as the relay under test.
+func TracedCommand(version string) *cobra.Command {
 	return &cobra.Command{
 		Use: tracedName, Hidden: true, Args: cli.NoArgs,
 		Short: "Run the relay with event tracing (used by compare)",
@@ -248,7 +248,7 @@ func tracedCommand() *cobra.Command {
 				return errors.New(tracedName + " is run by walrelay compare")
 			}
 
-			trace := compare.NewTraceWriter(pipe)
+			trace := NewTraceWriter(pipe)
 			done := make(chan struct{})
 			written := make(chan error, 1)
 			go func() { written <- trace.Run(done) }()
@@ -260,12 +260,12 @@ func tracedCommand() *cobra.Command {
 			log := cli.NewLogger(cfg.Log, cmd.ErrOrStderr())
 			memory.SetLimit(cfg.Relay.MemoryLimit)
 
-			p, err := newProcess(cfg, log, trace)
+			p, err := runner.NewSingle(cfg, runner.Options{Log: log, Version: version, Trace: trace})
 			if err != nil {
 				return err
 			}
 
-			ctx, stop := cli.StopOnSignals(cmd.Context(), log, p.relay.Abort)
+			ctx, stop := cli.StopOnSignals(cmd.Context(), log, p.Abort)
 			defer stop()
 
 			return p.Run(ctx)

@@ -22,7 +22,7 @@ import (
 	"walrelay/sink/seeds"
 )
 
-// Options configures Run.
+// Options configures runModes.
 type Options struct {
 	Database string    // DATABASE_URL; the role must be able to create tables
 	Brokers  string    // KAFKA_BROKERS
@@ -33,7 +33,7 @@ type Options struct {
 	For     time.Duration // per mode, excluding the warm-up
 	Payload int           // approximate size in bytes
 	PerTx   int           // events per transaction
-	Modes   []string      // names from All, in the order of measurement
+	Modes   []string      // names from allModes, in the order of measurement
 
 	Relay   []string // command of the relay under test; it writes its trace to file descriptor 3
 	Environ []string // base environment of the relay
@@ -66,7 +66,7 @@ func All() []Mode {
 	}
 }
 
-// modeIndex returns a mode's position in All. It also selects the mode's colour, which is the same in every chart and report.
+// modeIndex returns a mode's position in allModes. It also selects the mode's colour, which is the same in every chart and report.
 func modeIndex(mode string) int {
 	return slices.IndexFunc(All(), func(m Mode) bool { return m.Name == mode })
 }
@@ -79,7 +79,7 @@ func selected(names []string) []Mode {
 }
 
 // Run measures the modes in sequence. A mode that the server or role does not support is skipped
-// and listed in the report. Run drops everything it created, even if ctx is canceled.
+// and listed in the report. runModes drops everything it created, even if ctx is canceled.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	conn, err := postgres.ConnectURL(ctx, o.Database)
 	if err != nil {

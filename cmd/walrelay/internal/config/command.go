@@ -1,7 +1,7 @@
-package main
+// Package config implements walrelay config, which lists and validates the settings.
+package config
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -18,7 +18,7 @@ import (
 	"walrelay/router"
 )
 
-func configCommand() *cobra.Command {
+func Command() *cobra.Command {
 	var check, asJSON bool
 	cmd := &cobra.Command{
 		Use:         "config [name or word]",
@@ -40,9 +40,9 @@ all problems. Secrets are never printed. Use "walrelay doctor" to check the serv
 			found := findSettings(search)
 			switch {
 			case check && asJSON:
-				return &cli.UsageError{Err: errors.New("--check and --json cannot be combined")}
+				return cli.Usagef("--check and --json cannot be combined")
 			case check && len(args) > 0:
-				return &cli.UsageError{Err: fmt.Errorf("--check takes no arguments, but got %q", search)}
+				return cli.Usagef("--check takes no arguments, but got %q", search)
 			case check:
 				return checkConfig(cmd.OutOrStdout(), cmd.ErrOrStderr())
 			case len(found) == 0:
@@ -79,7 +79,7 @@ func checkConfig(stdout, stderr io.Writer) error {
 		if p.Name != "" {
 			label = "pipeline " + p.Name + ": "
 		}
-		if _, err := fmt.Fprintf(stdout, "ok: %s%s of %s to %s\n", label, tablesOf(cfg), cfg.Database.Redacted(), strings.Join(cfg.Kafka.Brokers, ",")); err != nil {
+		if _, err := fmt.Fprintf(stdout, "ok: %s%s of %s to %s\n", label, cli.TablesOf(cfg), cfg.Database.Redacted(), strings.Join(cfg.Kafka.Brokers, ",")); err != nil {
 			return err
 		}
 		noteMisspeltPlaceholders(stderr, label, cfg.Router)
@@ -130,8 +130,5 @@ func listJSON(w io.Writer, settings []config.Setting) error {
 		all = append(all, setting{s.Name, strings.ToLower(s.Group), s.Default, s.Required, s.Secret, s.Doc})
 	}
 
-	enc := json.NewEncoder(w)
-	enc.SetEscapeHTML(false)
-	enc.SetIndent("", "  ")
-	return enc.Encode(all)
+	return printer.IndentedJSON(w, all)
 }

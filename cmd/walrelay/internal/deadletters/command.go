@@ -1,28 +1,22 @@
+// Package deadletters implements walrelay dead-letter, which shows, retries and discards dead letters.
 package deadletters
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/cmd/walrelay/internal/progress"
+	"walrelay/cmd/walrelay/internal/requests"
 	"walrelay/config"
 	"walrelay/postgres/deadletter"
-	"walrelay/postgres/setup"
-	"walrelay/relay"
 )
 
-const (
-	listLimit = 50               // default for text output
-	relayWait = 30 * time.Second // the relay checks for requests at least every 5 s
-)
+const listLimit = 50 // default for text output
 
 func Command() *cobra.Command {
 	return cli.CommandGroup(&cobra.Command{
@@ -48,10 +42,10 @@ topic is paused). Filters can be repeated: values of one flag are ORed, differen
   walrelay dead-letter show 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay dead-letter retry --topic shop.order.created
   walrelay dead-letter discard --key 42 --dry-run`,
-	}, deadLetterListCommand(), deadLetterShowCommand(), deadLetterRetryCommand(), deadLetterDiscardCommand())
+	}, newListCommand(), newShowCommand(), newRetryCommand(), newDiscardCommand())
 }
 
-func deadLetterListCommand() *cobra.Command {
+func newListCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
 		Use:         "list",
@@ -128,14 +122,14 @@ func (f *deadLetterFlags) printList(ctx context.Context, w io.Writer, admin *dea
 	return nil
 }
 
-func deadLetterShowCommand() *cobra.Command {
+func newShowCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
 		Use:   "show <event id>",
 		Short: "Show a row with its payload and suggested next steps",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return &cli.UsageError{Err: fmt.Errorf("specify one row by its event id, as shown by walrelay dead-letter list\nsee: %s --help", cmd.CommandPath())}
+				return cli.Usagef("specify one row by its event id, as shown by walrelay dead-letter list\nsee: %s --help", cmd.CommandPath())
 			}
 			return nil
 		},
@@ -164,7 +158,7 @@ func deadLetterShowCommand() *cobra.Command {
 	return cmd
 }
 
-func deadLetterRetryCommand() *cobra.Command {
+func newRetryCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
 		Use:   "retry",
@@ -188,7 +182,7 @@ relay makes progress.`,
 	return cmd
 }
 
-func deadLetterDiscardCommand() *cobra.Command {
+func newDiscardCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
 		Use:   "discard",
@@ -203,9 +197,9 @@ Without --wait, the command waits for as long as the relay makes progress.`,
   walrelay dead-letter discard --key 42 --yes`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			f.applyTimes()
+			f.completeFilter()
 			if f.filter.Empty() {
-				return &cli.UsageError{Err: fmt.Errorf("specify which rows to discard, for example with --event-id or --key\nsee: %s --help", cmd.CommandPath())}
+				return cli.Usagef("specify which rows to discard, for example with --event-id or --key\nsee: %s --help", cmd.CommandPath())
 			}
 			return f.submit(cmd, deadletter.Discard)
 		},
@@ -217,17 +211,14 @@ Without --wait, the command waits for as long as the relay makes progress.`,
 	return cmd
 }
 
-// deadLetterFlags are shared by the dead-letter, pause and resume commands.
+// deadLetterFlags are shared by the subcommands.
 type deadLetterFlags struct {
-	watch *requestWatch // nil unless the command stores a request
+	requests.Session
 
 	filter       deadletter.Filter
 	since, until cli.TimeFlag
 	json         bool
 	dryRun, yes  bool
-	wait         time.Duration
-	defaultWait  bool           // --wait is not set
-	line         *progress.Line // shows the progress
 }
 
 func (f *deadLetterFlags) add(cmd *cobra.Command, limit int, limitUsage string) {
@@ -247,62 +238,35 @@ func (f *deadLetterFlags) add(cmd *cobra.Command, limit int, limitUsage string) 
 
 func (f *deadLetterFlags) addRequestFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.dryRun, "dry-run", false, "only count the matching rows, by reason and topic")
-	cmd.Flags().DurationVar(&f.wait, "wait", relayWait, "how long to wait for the relay's answer; 0s does not wait")
+	cmd.Flags().DurationVar(&f.Wait, "wait", requests.DefaultWait, "how long to wait for the relay's answer; 0s does not wait")
 }
 
-// applyTimes copies --since and --until into the filter.
-func (f *deadLetterFlags) applyTimes() { f.filter.Since, f.filter.Until = f.since.Time, f.until.Time }
+// completeFilter copies the flags that are not bound to their destination.
+func (f *deadLetterFlags) completeFilter() {
+	f.filter.Since = f.since.Time
+	f.filter.Until = f.until.Time
+	f.EventIDs = f.filter.EventIDs
+}
 
-func (f *deadLetterFlags) check() error {
+// apply completes the filter and validates the flags.
+func (f *deadLetterFlags) apply() error {
+	f.completeFilter()
 	for _, reason := range f.filter.Reasons {
 		if reason != "poison" && reason != "behind" && reason != "paused" {
-			return &cli.UsageError{Err: fmt.Errorf("--reason: %q is unknown: use poison, behind or paused", reason)}
+			return cli.Usagef("--reason: %q is unknown: use poison, behind or paused", reason)
 		}
 	}
 
-	if f.filter.Limit < 0 || f.wait < 0 {
-		return &cli.UsageError{Err: errors.New("--limit and --wait must not be negative")}
+	if f.filter.Limit < 0 {
+		return requests.ErrNegative
 	}
 	return nil
 }
 
-// withTable validates the flags, opens the configured dead-letter table and calls do.
+// withTable validates the flags and calls do with the configured dead-letter table.
 func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context, *deadletter.Admin, config.Config) error) error {
-	f.applyTimes()
-	f.defaultWait = !cmd.Flags().Changed("wait")
-	if err := f.check(); err != nil {
+	if err := f.apply(); err != nil {
 		return err
 	}
-
-	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
-	if err != nil {
-		return err
-	}
-
-	f.line = progress.NewLine(cmd.ErrOrStderr(), printer.IsTerminal(cmd.ErrOrStderr()))
-	defer f.line.Clear()
-
-	return f.withAdmin(cmd.Context(), cfg, func(admin *deadletter.Admin) error { return do(cmd.Context(), admin, cfg) })
-}
-
-// withAdmin opens the dead-letter table of one outbox and calls do. It is safe for concurrent use.
-func (f *deadLetterFlags) withAdmin(ctx context.Context, cfg config.Config, do func(*deadletter.Admin) error) (err error) {
-	o, err := setup.Outbox(cfg.Setup())
-	if err != nil {
-		return err
-	}
-
-	admin, err := deadletter.Open(ctx, *o, cfg.Relay.PoisonScope == relay.KeyScope)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, admin.Close(ctx)) }()
-
-	if err := admin.CheckIDs(ctx, f.filter.EventIDs); errors.Is(err, deadletter.ErrInvalidID) {
-		return &cli.UsageError{Err: err}
-	} else if err != nil {
-		return err
-	}
-
-	return do(admin)
+	return f.WithTable(cmd, do)
 }

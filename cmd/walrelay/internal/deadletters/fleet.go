@@ -7,47 +7,27 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/fleet"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/progress"
+	"walrelay/cmd/walrelay/internal/requests"
 	"walrelay/config"
 	"walrelay/postgres/deadletter"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
-
-// withFleet validates the flags and calls do for the tables of OUTBOX_TABLES.
-func (f *deadLetterFlags) withFleet(cmd *cobra.Command, do func(*fleet.Fleet, *progress.Line) error) error {
-	f.applyTimes()
-	f.defaultWait = !cmd.Flags().Changed("wait")
-	if err := f.check(); err != nil {
-		return err
-	}
-	return cli.WithFleet(cmd, cli.WithoutKafka(), do)
-}
-
-// eachAdmin is fleet.Run with the dead-letter table of each outbox.
-func eachAdmin[Result any](
-	ctx context.Context, f *deadLetterFlags, all *fleet.Fleet, tables []config.Pipeline,
-	do func(*deadletter.Admin) (Result, error), done func(config.Pipeline, Result),
-) {
-	fleet.Run(ctx, all, tables, func(p config.Pipeline) (result Result, err error) {
-		err = f.withAdmin(ctx, p.Config, func(admin *deadletter.Admin) (err error) {
-			result, err = do(admin)
-			return err
-		})
-		return result, err
-	}, done)
-}
 
 // listFleet lists the dead letters of each table that has some. --limit applies to each table.
 func (f *deadLetterFlags) listFleet(cmd *cobra.Command) error {
 	ctx := cmd.Context()
 	out := cmd.OutOrStdout()
-	return f.withFleet(cmd, func(all *fleet.Fleet, line *progress.Line) (err error) {
+	if err := f.apply(); err != nil {
+		return err
+	}
+
+	return f.WithFleet(cmd, func(all *fleet.Fleet, line *progress.Line) (err error) {
 		lists := make(map[string]deadLetterList)
 		list := func(admin *deadletter.Admin) (deadLetterList, error) { return f.list(ctx, admin) }
-		eachAdmin(ctx, f, all, all.Tables, list, func(p config.Pipeline, l deadLetterList) { lists[p.Name] = l })
+		requests.EachAdmin(ctx, &f.Session, all, all.Tables, list, func(p config.Pipeline, l deadLetterList) { lists[p.Name] = l })
 		line.Clear()
 
 		rows := 0
@@ -75,11 +55,11 @@ func (f *deadLetterFlags) listFleet(cmd *cobra.Command) error {
 }
 
 func (f *deadLetterFlags) printTableList(ctx context.Context, w io.Writer, p config.Pipeline, l deadLetterList) error {
-	return f.withAdmin(ctx, p.Config, func(admin *deadletter.Admin) error {
+	return f.WithAdmin(ctx, p.Config, func(admin *deadletter.Admin) error {
 		if !f.json {
 			fmt.Fprintf(w, "Pipeline %s\n", printer.Escape(p.Name))
 			defer fmt.Fprintln(w)
 		}
-		return f.printList(ctx, w, admin, l, runner.Program(p.Name), p.Name)
+		return f.printList(ctx, w, admin, l, supervisor.Program(p.Name), p.Name)
 	})
 }

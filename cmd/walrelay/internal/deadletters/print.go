@@ -21,10 +21,7 @@ import (
 	"walrelay/sink"
 )
 
-const (
-	MinuteLayout = "2006-01-02 15:04"
-	secondLayout = "2006-01-02 15:04:05"
-)
+const secondLayout = "2006-01-02 15:04:05"
 
 // Printing a payload that is too large for Kafka would scroll the error off the screen.
 const (
@@ -59,7 +56,7 @@ func DeadLetters(w io.Writer, program string, chunks iter.Seq2[[]deadletter.Entr
 	}
 
 	fmt.Fprintf(w, "\n%s of %s, the oldest since %s UTC (%s)\n",
-		printer.Count(sum.Rows, "row"), printer.Count(sum.Keys, "key"), sum.Oldest.UTC().Format(MinuteLayout), printer.Ago(*sum.Oldest, now))
+		printer.Count(sum.Rows, "row"), printer.Count(sum.Keys, "key"), sum.Oldest.UTC().Format(printer.MinuteLayout), printer.Ago(*sum.Oldest, now))
 	if table.rows < sum.Rows {
 		fmt.Fprintf(w, "These are the first %d; --limit 0 lists all.\n", table.rows)
 	}
@@ -88,7 +85,7 @@ func (t *deadLetterTable) print(w io.Writer, entries []deadletter.Entry) error {
 	t.widen(header)
 	lines := make([]deadLetterCells, len(entries))
 	for i, l := range entries {
-		lines[i] = deadLetterCells{l.CreatedAt.UTC().Format(MinuteLayout), printer.Clip(keyOf(l), 16),
+		lines[i] = deadLetterCells{l.CreatedAt.UTC().Format(printer.MinuteLayout), printer.Clip(keyOf(l), 16),
 			printer.Escape(string(l.Reason)), printer.Escape(printer.Dash(l.Code)), printer.Clip(printer.Dash(l.Topic), 32),
 			printer.Dash(attempts(l)), printer.Escape(l.EventID)}
 		t.widen(lines[i])

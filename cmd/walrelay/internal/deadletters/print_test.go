@@ -210,11 +210,3 @@ func TestAdviceFitsTheCode(t *testing.T) {
 		}
 	}
 }
-
-// The wait for the first rows does not count towards the estimate.
-func TestProgress(t *testing.T) {
-	p := Progress{What: "waiting"}
-	expect(t, p.Text(0, 1000, deadLetteredAt), "waiting: 0 of 1000 rows")
-	expect(t, p.Text(100, 1000, deadLetteredAt.Add(time.Minute)), "waiting: 100 of 1000 rows")
-	expect(t, p.Text(200, 1000, deadLetteredAt.Add(70*time.Second)), "waiting: 200 of 1000 rows, about 1m20s left")
-}

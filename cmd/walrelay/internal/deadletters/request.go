@@ -1,14 +1,11 @@
 package deadletters
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"strconv"
-	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -21,17 +18,15 @@ import (
 
 // submit stores a retry or discard request and reports its outcome.
 func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
-	defer f.watchRequest(cmd)()
+	defer f.WatchInterrupt(cmd)()
 
 	return f.withTable(cmd, func(ctx context.Context, admin *deadletter.Admin, cfg config.Config) error {
 		if cfg.Relay.OnPoison == relay.Halt {
-			return &cli.UsageError{
-				errors.New("a relay with RELAY_ON_POISON=halt ignores the dead-letter table: run it with RELAY_ON_POISON=dead-letter until the table is empty"),
-			}
+			return cli.Usagef("a relay with RELAY_ON_POISON=halt ignores the dead-letter table: run it with RELAY_ON_POISON=dead-letter until the table is empty")
 		}
 
 		if !cfg.Relay.UsesDeadLetters() {
-			return &cli.UsageError{Err: errors.New("a relay with RELAY_AFTER_PUBLISH=keep ignores the dead-letter table: run it with RELAY_KEEP_DEAD_LETTERS=true")}
+			return cli.Usagef("a relay with RELAY_AFTER_PUBLISH=keep ignores the dead-letter table: run it with RELAY_KEEP_DEAD_LETTERS=true")
 		}
 
 		selected, err := admin.Select(ctx, f.filter)
@@ -97,18 +92,18 @@ func (f *deadLetterFlags) request(ctx context.Context, out io.Writer, admin *dea
 	var unanswered error
 	if effective {
 		write := func(ctx context.Context) error {
-			return admin.Request(ctx, request, selected, f.progress("storing the request"))
+			return admin.Request(ctx, request, selected, f.Progress("storing the request"))
 		}
-		if err := f.watch.store(write); err != nil {
+		if err := f.Store(write); err != nil {
 			return err
 		}
 
-		f.line.Clear()
-		if f.wait == 0 {
+		f.Line.Clear()
+		if f.Wait == 0 {
 			return result.PrintSubmitted(out, f.json)
 		}
 
-		unanswered = f.await(ctx, admin, selected.Numbers, blocked)
+		unanswered = f.Await(ctx, admin, selected.Numbers, blocked)
 		if unanswered != nil && !deadletter.IsUnanswered(unanswered) {
 			return unanswered
 		}
@@ -118,57 +113,21 @@ func (f *deadLetterFlags) request(ctx context.Context, out io.Writer, admin *dea
 	return errors.Join(err, result.Err(remaining, unanswered))
 }
 
-// progress returns a function that shows the progress of a step on a terminal.
-func (f *deadLetterFlags) progress(what string) deadletter.Progress {
-	p := Progress{What: what}
-	return func(done, total int) { f.line.Set(p.Text(done, total, time.Now()), false) }
-}
-
-// waitLimit returns --wait. Its default grows with the dead letters, which the relay reads before it applies a request.
-func (f *deadLetterFlags) waitLimit(ctx context.Context, admin *deadletter.Admin) (time.Duration, error) {
-	if !f.defaultWait {
-		return f.wait, nil
-	}
-	allowance, err := admin.StartAllowance(ctx)
-	return f.wait + allowance, err
-}
-
-// await waits until the relay has processed the dead letters.
-func (f *deadLetterFlags) await(ctx context.Context, admin *deadletter.Admin, lists ...deadletter.Numbers) error {
-	limit, err := f.waitLimit(ctx, admin)
-	if err != nil {
-		return err
-	}
-	defer f.line.Clear()
-	return admin.Await(ctx, deadletter.Wait{Limit: limit, Renewed: f.defaultWait, Progress: f.progress("waiting for the relay")}, lists...)
-}
-
 // confirm prompts before a discard. It fails if standard input is not interactive.
 func confirm(cmd *cobra.Command, selected deadletter.Selection, blocked int) error {
-	unconfirmed := &cli.UsageError{
-		fmt.Errorf("%s would be discarded and never published: add --yes to confirm, or --dry-run to preview", printer.Count(selected.Len(), "row")),
-	}
-	in := cmd.InOrStdin()
-	if !printer.IsTerminal(in) {
+	rows := printer.Count(selected.Len(), "row")
+	unconfirmed := cli.Usagef("%s would be discarded and never published: add --yes to confirm, or --dry-run to preview", rows)
+	if !printer.IsTerminal(cmd.InOrStdin()) {
 		return unconfirmed
 	}
 
-	out := cmd.ErrOrStderr()
-	if err := Groups(out, deadletter.Discard, selected.Groups(), blocked); err != nil {
+	if err := Groups(cmd.ErrOrStderr(), deadletter.Discard, selected.Groups(), blocked); err != nil {
 		return err
 	}
 
-	fmt.Fprintf(out, "\nThey will never be published. Type %d to discard %s: ", selected.Len(), printer.Count(selected.Len(), "row"))
-	line, err := bufio.NewReader(in).ReadString('\n')
-	switch {
-	case errors.Is(err, io.EOF):
-		fmt.Fprintln(out)
-		return unconfirmed
-	case err != nil:
-		return err
-	case strings.TrimSpace(line) != strconv.Itoa(selected.Len()):
+	answer, err := cli.Ask(cmd, fmt.Sprintf("They will never be published. Type %d to discard %s: ", selected.Len(), rows), unconfirmed)
+	if err == nil && answer != strconv.Itoa(selected.Len()) {
 		return errors.New("nothing was discarded")
 	}
-
-	return nil
+	return err
 }

@@ -1,7 +1,8 @@
-package main
+package demo
 
 import (
 	"errors"
+	"io"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -11,14 +12,21 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/cmd/walrelay/internal/demo"
 	"walrelay/config"
+	"walrelay/runner"
 	"walrelay/runner/memory"
 )
 
-func demoCommand() *cobra.Command {
-	var rate float64
-	var duration time.Duration
+type options struct {
+	rate     float64       // events per second of the order service; 0 runs the SQL of in instead
+	duration time.Duration // 0: until the context ends
+	version  string
+	in       io.Reader
+	out, log io.Writer
+}
+
+func Command(version string) *cobra.Command {
+	o := options{version: version}
 	cmd := &cobra.Command{
 		Use:         "demo",
 		Short:       "Run a local demo with PostgreSQL, a broker, a producer, the relay and a consumer",
@@ -42,39 +50,33 @@ relay, router and log settings apply.`,
   ROUTER_TOPIC='{service}.{aggregate}' walrelay demo`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if !(rate >= 0 && rate <= 10_000) { // NaN too
-				return &cli.UsageError{Err: errors.New("--rate must be from 0 to 10000 events per second")}
+			if !(o.rate >= 0 && o.rate <= 10_000) { // NaN too
+				return cli.Usagef("--rate must be from 0 to 10000 events per second")
 			}
 
 			signal.Ignore(syscall.SIGTTIN) // as a background job, fail to read the terminal instead of being suspended
-			stderr := cmd.ErrOrStderr()
-			stdout := cmd.OutOrStdout()
 			ctx, stop := cli.StopOnSignals(cmd.Context(), slog.New(slog.DiscardHandler), func() { os.Exit(cli.ExitFailure) })
 			defer stop()
 
-			return demo.Run(ctx, demo.Options{
-				Rate: rate, For: duration, In: cmd.InOrStdin(), Out: stdout, Colour: demo.Terminal(stdout), Environ: os.Environ(),
-				Log:   func(l config.Log) *slog.Logger { return cli.NewLogger(l, stderr) },
-				Start: startDemo,
-			})
+			o.in = cmd.InOrStdin()
+			o.out = cmd.OutOrStdout()
+			o.log = cmd.ErrOrStderr()
+			return validateAndRun(ctx, o)
 		},
 	}
 
-	cmd.Flags().Float64Var(&rate, "rate", 5, "events per second that the order service writes; 0 for only your own")
-	cmd.Flags().DurationVar(&duration, "for", 0, "stop after this duration (default: run until Ctrl-C)")
+	cmd.Flags().Float64Var(&o.rate, "rate", 5, "events per second that the order service writes; 0 for only your own")
+	cmd.Flags().DurationVar(&o.duration, "for", 0, "stop after this duration (default: run until Ctrl-C)")
 	return cmd
 }
 
-// startDemo creates the relay. If the default HTTP port is in use, it picks a free one.
-func startDemo(cfg config.Config, log *slog.Logger) (demo.Relay, error) {
+// newProcess creates the relay. If the default HTTP port is in use, it picks a free one.
+func newProcess(cfg config.Config, o runner.Options) (*runner.Process, error) {
 	memory.SetLimit(cfg.Relay.MemoryLimit)
-	p, err := newProcess(cfg, log, nil)
+	p, err := runner.NewSingle(cfg, o)
 	if errors.Is(err, syscall.EADDRINUSE) && os.Getenv("HTTP_ADDR") == "" {
 		cfg.HTTP.Addr = "127.0.0.1:0"
-		p, err = newProcess(cfg, log, nil)
+		return runner.NewSingle(cfg, o)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return p, nil
+	return p, err
 }

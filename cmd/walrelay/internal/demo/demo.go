@@ -6,22 +6,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/caarlos0/env/v11"
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/internal/localdev"
 	"walrelay/migrations"
 	"walrelay/outbox"
 	relaying "walrelay/relay"
+	"walrelay/runner"
 )
 
 // database is the name of the demo's database, and therefore the {service} of its topics.
@@ -36,34 +35,15 @@ const (
 	lagPause   = 200 * time.Millisecond // between slot lag queries
 )
 
-// Relay is the demonstrated relay. Ready and Address may be called concurrently with Run.
-type Relay interface {
-	Run(ctx context.Context) error
-	Ready() error
-	Address() string // of the status page, or "off"
-}
-
-// Options configures Run.
-type Options struct {
-	Rate    float64       // events per second of the order service; 0 runs the SQL of In instead
-	For     time.Duration // 0: until ctx ends
-	In      io.Reader
-	Out     io.Writer
-	Colour  bool
-	Log     func(config.Log) *slog.Logger
-	Start   func(config.Config, *slog.Logger) (Relay, error) // constructs the relay without running it
-	Environ []string
-}
-
-// Run runs the demo until ctx is done or Options.For has elapsed, then removes its servers. The
+// validateAndRun runs the demo until ctx is done or o.duration has elapsed, then removes its servers. The
 // demo injects no faults, so a lost or duplicate event is an error.
-func Run(ctx context.Context, o Options) error {
+func validateAndRun(ctx context.Context, o options) error {
 	if err := os.Unsetenv("PGHOSTADDR"); err != nil { // it would lead the relay away from the demo's server
 		return err
 	}
 
 	// Validate the environment before starting any server.
-	if _, err := configure(o.Environ, "postgres://localhost/"+database, "localhost:9092"); err != nil {
+	if _, err := configure(os.Environ(), "postgres://localhost/"+database, "localhost:9092"); err != nil {
 		return err
 	}
 
@@ -75,8 +55,8 @@ func Run(ctx context.Context, o Options) error {
 	return err
 }
 
-func run(ctx context.Context, o Options) (err error) {
-	v := newView(o.Out, o.Colour)
+func run(ctx context.Context, o options) (err error) {
+	v := newView(o.out, printer.WantsColor(o.out))
 	v.title()
 
 	server, err := startPostgres(ctx, v)
@@ -93,7 +73,7 @@ func run(ctx context.Context, o Options) (err error) {
 
 	v.step("embedded Kafka broker on " + broker.Addr())
 
-	cfg, err := configure(o.Environ, server.URL(database), broker.Addr())
+	cfg, err := configure(os.Environ(), server.URL(database), broker.Addr())
 	if err != nil {
 		return err
 	}
@@ -193,9 +173,9 @@ func createTables(ctx context.Context, conn *pgx.Conn, cfg config.Config) error 
 }
 
 // show runs the relay, the consumer and the service, and prints the summary.
-func show(ctx context.Context, o Options, cfg config.Config, conn *pgx.Conn, v *view) error {
+func show(ctx context.Context, o options, cfg config.Config, conn *pgx.Conn, v *view) error {
 	events := newLedger(v.event)
-	shop, err := newShop(cfg, conn, o.Rate, events)
+	shop, err := newShop(cfg, conn, o.rate, events)
 	if err != nil {
 		return err
 	}
@@ -210,7 +190,7 @@ func show(ctx context.Context, o Options, cfg config.Config, conn *pgx.Conn, v *
 		return err
 	}
 
-	relay, err := o.Start(cfg, o.Log(cfg.Log))
+	relay, err := newProcess(cfg, runner.Options{Log: cli.NewLogger(cfg.Log, o.log), Version: o.version})
 	if err != nil {
 		watcher.close()
 		return err
@@ -244,12 +224,12 @@ func show(ctx context.Context, o Options, cfg config.Config, conn *pgx.Conn, v *
 		defer cancel()
 
 		var err error
-		if o.Rate == 0 {
-			v.invite(cfg.Outbox.Table, o.For)
-			err = runConsole(writing, o.For, cfg.Database.URL, o.In, v)
+		if o.rate == 0 {
+			v.invite(cfg.Outbox.Table, o.duration)
+			err = runConsole(writing, o.duration, cfg.Database.URL, o.in, v)
 		} else {
-			v.tableHeader(o.Rate, o.For, len(topics))
-			err = shop.run(writing, o.For)
+			v.tableHeader(o.rate, o.duration, len(topics))
+			err = shop.run(writing, o.duration)
 		}
 		if err != nil {
 			return err
@@ -293,7 +273,7 @@ func until(ctx, other context.Context, d time.Duration) (context.Context, contex
 }
 
 // awaitReady waits until the relay is ready and, if slot is not empty, streaming.
-func awaitReady(ctx, running context.Context, relay Relay, conn *pgx.Conn, slot string) error {
+func awaitReady(ctx, running context.Context, relay *runner.Process, conn *pgx.Conn, slot string) error {
 	ctx, cancel := until(ctx, running, readyWait)
 	defer cancel()
 
@@ -315,7 +295,7 @@ func awaitReady(ctx, running context.Context, relay Relay, conn *pgx.Conn, slot 
 }
 
 // checkReady returns nil if the relay is ready, and streams from the slot if one is named.
-func checkReady(ctx context.Context, relay Relay, conn *pgx.Conn, slot string) error {
+func checkReady(ctx context.Context, relay *runner.Process, conn *pgx.Conn, slot string) error {
 	if err := relay.Ready(); err != nil {
 		return err
 	}
@@ -364,13 +344,4 @@ func slotLag(ctx context.Context, conn *pgx.Conn, slot string) (int64, error) {
 		case <-time.After(lagPause):
 		}
 	}
-}
-
-// Terminal reports whether w is a terminal that should get colored output.
-func Terminal(w io.Writer) bool {
-	f, ok := w.(*os.File)
-	if !ok || os.Getenv("NO_COLOR") != "" || strings.EqualFold(os.Getenv("TERM"), "dumb") {
-		return false
-	}
-	return printer.IsTerminal(f)
 }

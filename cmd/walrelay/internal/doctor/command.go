@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/cmd/walrelay/internal/status"
-	"walrelay/config"
+	"walrelay/cmd/walrelay/internal/client"
+	"walrelay/runner/status"
 )
 
 func Command() *cobra.Command {
@@ -67,11 +67,11 @@ outbox fire. The exit code is 1 if any check fails.`,
 
 // fetchRunning returns the relays of the process on HTTP_ADDR, if one answers and serves this outbox.
 func fetchRunning(ctx context.Context) (running []Running) {
-	cfg, _, err := config.Load(status.WithPrefix(os.Environ(), "HTTP_ADDR="), "DATABASE_URL", "KAFKA_BROKERS")
+	c, err := client.Load()
 	if err != nil {
 		return nil
 	}
-	s, err := status.FetchView(ctx, cfg.HTTP, status.View{})
+	s, err := c.Status(ctx, status.View{})
 	if err != nil {
 		return nil
 	}

@@ -73,7 +73,7 @@ func shell(format string, args ...any) Step { return Step{Shell, fmt.Sprintf(for
 func set(format string, args ...any) Step   { return Step{Set, fmt.Sprintf(format, args...)} }
 func do(format string, args ...any) Step    { return Step{Do, fmt.Sprintf(format, args...)} }
 
-// Options configures Run.
+// Options configures runChecks.
 type Options struct {
 	Config   config.Config   // from config.Load, even if it failed
 	Problems config.Problems // the errors from config.Load

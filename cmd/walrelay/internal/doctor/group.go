@@ -10,7 +10,7 @@ import (
 
 	"walrelay/config"
 	"walrelay/outbox"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
 
 // tableSet is the checked tables of one OUTBOX_TABLES setting, if there are several.
@@ -79,7 +79,7 @@ func (g Group) withCommonFix() Group {
 	if len(g.Pipelines) > 1 {
 		g.Fix = slices.Clone(g.Fix)
 		for i, step := range g.Fix {
-			g.Fix[i].Text = strings.ReplaceAll(step.Text, runner.Program(g.Pipeline)+" migrate ", runner.Program(g.Template)+" migrate ")
+			g.Fix[i].Text = strings.ReplaceAll(step.Text, supervisor.Program(g.Pipeline)+" migrate ", supervisor.Program(g.Template)+" migrate ")
 		}
 	}
 	return g

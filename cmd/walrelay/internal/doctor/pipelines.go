@@ -18,7 +18,7 @@ import (
 	"walrelay/postgres/shard"
 	"walrelay/postgres/slot"
 	"walrelay/relay"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
 
 // RunAll calls Run for a single relay, or for each selected pipeline and discovered table. It then
@@ -32,9 +32,9 @@ func RunAll(ctx context.Context, environ []string, selection string, running []R
 	}
 
 	c := &checker{found: found, part: Pipelines}
-	var resolved runner.Resolved
+	var resolved supervisor.Resolved
 	if err == nil {
-		resolved = runner.Resolve(ctx, all, selection)
+		resolved = supervisor.Resolve(ctx, all, selection)
 	}
 
 	var checklist []Finding
@@ -80,7 +80,7 @@ func RunAll(ctx context.Context, environ []string, selection string, running []R
 	return !c.failed
 }
 
-func (c *checker) checkDiscovery(r runner.Resolved) {
+func (c *checker) checkDiscovery(r supervisor.Resolved) {
 	for _, err := range append(r.Errors, r.Problems...) {
 		c.fail("tables", err.Error())
 	}
@@ -90,7 +90,7 @@ func (c *checker) checkDiscovery(r runner.Resolved) {
 	}
 
 	for _, p := range r.Missing {
-		c.warn("tables", fmt.Sprintf("table %s does not exist, although its schema matches", p.Config.Outbox.Table), shell("%s migrate up", runner.Program(p.Name)))
+		c.warn("tables", fmt.Sprintf("table %s does not exist, although its schema matches", p.Config.Outbox.Table), shell("%s migrate up", supervisor.Program(p.Name)))
 	}
 
 	if len(r.Pipelines) == 0 {
@@ -103,15 +103,15 @@ func (c *checker) checkDiscovery(r runner.Resolved) {
 // forPipeline labels f and rewrites its fix so that it applies to that pipeline only.
 func (f Finding) forPipeline(name string) Finding {
 	f.Pipeline = name
-	f.Text = runner.Hints(name, f.Text)
+	f.Text = supervisor.Hints(name, f.Text)
 
 	f.Fix = slices.Clone(f.Fix)
 	for i, step := range f.Fix {
 		switch step.How {
 		case Shell:
-			f.Fix[i].Text = runner.Command(name, step.Text)
+			f.Fix[i].Text = supervisor.Command(name, step.Text)
 		case Do:
-			f.Fix[i].Text = runner.Hints(name, step.Text)
+			f.Fix[i].Text = supervisor.Hints(name, step.Text)
 		case Set:
 			f.Fix[i].Text = config.Override(name, step.Text)
 		}
@@ -138,7 +138,7 @@ type budget struct {
 // connection is the result of connecting to one DATABASE_URL.
 type connection struct {
 	conn *pgx.Conn
-	id   runner.Identity
+	id   supervisor.Identity
 	err  error
 }
 
@@ -158,8 +158,8 @@ func (c *checker) checkCapacity(ctx context.Context, all []config.Pipeline) {
 		srv := servers[p.Config.Database]
 		if srv == nil {
 			srv = new(connection)
-			extra.connections = runner.SharedConnections
-			srv.conn, srv.id, srv.err = runner.Connect(ctx, p.Config)
+			extra.connections = supervisor.SharedConnections
+			srv.conn, srv.id, srv.err = supervisor.Connect(ctx, p.Config)
 			servers[p.Config.Database] = srv
 			if srv.err == nil {
 				defer srv.conn.Close(ctx)
@@ -231,7 +231,7 @@ SELECT current_setting('max_connections')::int,
 FROM pg_roles r, pg_database d WHERE r.rolname = session_user AND d.datname = current_database()`
 
 // readBudgets returns the limits that apply to one relay, with its own needs and the extra ones.
-func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id runner.Identity, extra extraNeeds) ([]budget, error) {
+func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id supervisor.Identity, extra extraNeeds) ([]budget, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 

@@ -1,7 +1,6 @@
 package doctor
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -162,10 +161,7 @@ func tally(failed, warned int) string {
 
 // FindingsJSON writes the JSON report.
 func FindingsJSON(w io.Writer, passed bool, all, checklist []Finding) error {
-	enc := json.NewEncoder(w)
-	enc.SetEscapeHTML(false)
-	enc.SetIndent("", "  ")
-	return enc.Encode(struct {
+	return printer.IndentedJSON(w, struct {
 		Passed    bool      `json:"well"`
 		Findings  []Finding `json:"findings"`
 		Checklist []Finding `json:"checklist"`

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"walrelay/config"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
 
 // Fleet is the tables of one OUTBOX_TABLES setting, and those on which a command has failed so far.
@@ -87,7 +87,7 @@ func (f *Fleet) Err() error {
 
 	for _, message := range messages {
 		if all := names[message]; len(all) == 1 {
-			e.lines = append(e.lines, fmt.Sprintf("pipeline %s: %s", all[0], runner.Hints(all[0], message)))
+			e.lines = append(e.lines, fmt.Sprintf("pipeline %s: %s", all[0], supervisor.Hints(all[0], message)))
 		} else {
 			e.lines = append(e.lines, fmt.Sprintf("pipelines %s: %s", strings.Join(all, ", "), message))
 		}

@@ -2,7 +2,6 @@ package importer
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 
@@ -34,10 +33,10 @@ differ, that the connector also prunes the outbox, or that a file or the databas
   curl -s localhost:8083/connectors/outbox | walrelay import debezium - > relay.env`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return &cli.UsageError{Err: fmt.Errorf("import debezium takes one file, or - for standard input\nsee: %s --help", cmd.CommandPath())}
+				return cli.Usagef("import debezium takes one file, or - for standard input\nsee: %s --help", cmd.CommandPath())
 			}
 			if args[0] == "-" && worker == "-" {
-				return &cli.UsageError{Err: errors.New("only one of FILE and --worker can be standard input")}
+				return cli.Usagef("only one of FILE and --worker can be standard input")
 			}
 			return nil
 		},

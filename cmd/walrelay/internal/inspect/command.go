@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -38,13 +37,13 @@ systemd's EnvironmentFile. Open questions and warnings go to standard error: rea
   walrelay inspect shop.events --env > relay.env`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 {
-				return &cli.UsageError{Err: fmt.Errorf("inspect takes at most one table, but got %q\nsee: %s --help", args, cmd.CommandPath())}
+				return cli.Usagef("inspect takes at most one table, but got %q\nsee: %s --help", args, cmd.CommandPath())
 			}
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if env && asJSON {
-				return &cli.UsageError{Err: errors.New("--env and --json cannot be combined")}
+				return cli.Usagef("--env and --json cannot be combined")
 			}
 			v := inspectPrinter{out: cmd.OutOrStdout(), err: printer.EscapingWriter{Raw: cmd.ErrOrStderr()}, env: env, json: asJSON}
 			return v.inspect(cmd.Context(), strings.Join(args, ""))
@@ -104,7 +103,7 @@ func (p *inspectPrinter) choose(ctx context.Context, conn *pgx.Conn) (string, er
 	names := Likeliest(all)
 	switch {
 	case p.json: // always a list, so that scripts get one format
-		return "", p.encode(append([]Candidate{}, all...))
+		return "", printer.IndentedJSON(p.out, append([]Candidate{}, all...))
 	case p.env && len(names) == 0:
 		text := "no table of this database looks like an outbox: name yours, as in walrelay inspect shop.events --env"
 		for _, c := range all {
@@ -128,7 +127,7 @@ func (p *inspectPrinter) choose(ctx context.Context, conn *pgx.Conn) (string, er
 // report prints the report. It returns an error if the table cannot be published.
 func (p *inspectPrinter) report(r *Report) error {
 	if p.json {
-		if err := p.encode(r); err != nil {
+		if err := printer.IndentedJSON(p.out, r); err != nil {
 			return err
 		}
 	}
@@ -166,11 +165,4 @@ func (p *inspectPrinter) report(r *Report) error {
 
 	printInspection(p.out, r, p.listed)
 	return nil
-}
-
-func (p *inspectPrinter) encode(what any) error {
-	enc := json.NewEncoder(p.out)
-	enc.SetEscapeHTML(false)
-	enc.SetIndent("", "  ")
-	return enc.Encode(what)
 }

@@ -1,10 +1,10 @@
-package status
+// Package loglevel implements walrelay log-level, which signals a running relay to log more or less.
+package loglevel
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"syscall"
 	"time"
@@ -12,13 +12,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/config"
+	"walrelay/cmd/walrelay/internal/client"
+	"walrelay/runner/status"
 )
 
 // answerLimit is the timeout for a request to change the log level.
 const answerLimit = 2 * time.Second
 
-func LogLevelCommand() *cobra.Command {
+func Command() *cobra.Command {
 	return &cobra.Command{
 		Use:         "log-level [error|warn|info|debug]",
 		Short:       "Show or change the log level of a running relay",
@@ -30,18 +31,18 @@ and in the same container. Anywhere else it fails without sending a signal.`,
   kubectl exec deploy/walrelay -- /walrelay log-level info`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			cfg, _, err := config.Load(WithPrefix(os.Environ(), "HTTP_ADDR="), "DATABASE_URL", "KAFKA_BROKERS")
+			c, err := client.Load()
 			if err != nil {
 				return err
 			}
 
-			s, err := fetchStatus(cmd.Context(), cfg.HTTP)
+			s, err := c.Status(cmd.Context(), status.View{Limit: 1})
 			if err != nil {
 				return err
 			}
 
 			for len(args) > 0 && s.LogLevel != strings.ToLower(args[0]) {
-				s, err = stepLogLevel(cmd.Context(), cfg.HTTP, s, args[0])
+				s, err = stepLogLevel(cmd.Context(), c, s, args[0])
 				if err != nil {
 					return err
 				}
@@ -54,18 +55,18 @@ and in the same container. Anywhere else it fails without sending a signal.`,
 }
 
 // stepLogLevel moves the relay that reported s one level towards target and returns its new status.
-func stepLogLevel(ctx context.Context, cfg config.HTTP, s Report, target string) (Report, error) {
+func stepLogLevel(ctx context.Context, c client.Client, s status.Report, target string) (status.Report, error) {
 	want := rank(target)
 	current := rank(s.LogLevel)
 	if want < 0 {
-		return s, &cli.UsageError{Err: fmt.Errorf("%q is not a log level: use error, warn, info or debug", target)}
+		return s, cli.Usagef("%q is not a log level: use error, warn, info or debug", target)
 	}
 	if current < 0 {
 		return s, errors.New("the log level of this relay cannot be changed")
 	}
 
 	if err := checkLocal(s); err != nil {
-		return s, fmt.Errorf("cannot signal the relay on %s: %w", cfg.Addr, err)
+		return s, fmt.Errorf("cannot signal the relay on %s: %w", c.Addr, err)
 	}
 
 	sig := syscall.SIGUSR1
@@ -78,7 +79,7 @@ func stepLogLevel(ctx context.Context, cfg config.HTTP, s Report, target string)
 	}
 
 	for limit := time.Now().Add(answerLimit); time.Now().Before(limit); time.Sleep(10 * time.Millisecond) {
-		next, err := fetchStatus(ctx, cfg)
+		next, err := c.Status(ctx, status.View{Limit: 1})
 		if err != nil {
 			return next, err
 		}
@@ -92,8 +93,8 @@ func stepLogLevel(ctx context.Context, cfg config.HTTP, s Report, target string)
 
 // checkLocal verifies that the reported PID refers to the relay here. HTTP_ADDR may lead to another
 // host or into a container, and SIGUSR1 terminates a process that does not handle it.
-func checkLocal(s Report) error {
-	switch scope := PidScope(); {
+func checkLocal(s status.Report) error {
+	switch scope := status.PIDScope(); {
 	case s.PID <= 0:
 		return errors.New("its status has no valid pid: check HTTP_ADDR")
 	case scope == "" || s.PIDScope == "":
@@ -105,7 +106,7 @@ func checkLocal(s Report) error {
 	return nil
 }
 
-// rank returns the index of a level in levels, or -1.
+// rank returns the index of a level in cli.Levels, or -1.
 func rank(name string) int {
 	for i, l := range cli.Levels {
 		if strings.EqualFold(l.String(), name) {

@@ -1,3 +1,4 @@
+// Package migrate implements walrelay migrate, which creates and upgrades the database objects.
 package migrate
 
 import (
@@ -18,6 +19,7 @@ import (
 	"walrelay/migrations"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/setup"
 	"walrelay/postgres/table"
 	"walrelay/relay"
 	"walrelay/router"
@@ -41,10 +43,10 @@ Run it as a role with CREATE on the schema and the database. The relay needs few
   walrelay migrate up --functions            # outbox_append, inbox_claim: for services in any language
   walrelay migrate print > outbox.sql        # for your own migration tool
   walrelay migrate role | psql "$ADMIN"`,
-	}, migrateUpCommand(), migrateStatusCommand(), migratePrintCommand(), migrateRoleCommand(), migrateMarkCommand(), migrateInboxCommand())
+	}, newUpCommand(), newStatusCommand(), newPrintCommand(), newRoleCommand(), newMarkCommand(), newInboxCommand())
 }
 
-func migrateUpCommand() *cobra.Command {
+func newUpCommand() *cobra.Command {
 	var f migrateFlags
 	cmd := &cobra.Command{
 		Use:   "up",
@@ -74,19 +76,19 @@ replaced even without --functions.
 With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced/logical-messages.md.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, o migrations.Options) error {
-				if err := checkDroppedState(ctx, conn); err != nil {
+			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, cfg config.Config, o migrations.Options) error {
+				if err := checkDroppedState(ctx, conn, cfg); err != nil {
 					return err
 				}
 
 				steps, err := migrations.Up(ctx, conn, o)
 				printSteps(cmd.OutOrStdout(), steps, o.Table)
 				if len(steps) > 0 && steps[0].Changed && !o.OneOfMany {
-					adviseService(cmd.OutOrStdout(), conn)
+					adviseService(cmd.OutOrStdout(), conn, cfg)
 					warnOfOtherTables(ctx, cmd.ErrOrStderr(), conn, o)
 				}
 				if err == nil {
-					err = errors.Join(cli.CreateShardPublications(cmd, conn), adviseUniqueIDs(ctx, cmd.OutOrStdout(), conn))
+					err = errors.Join(createShardPublications(cmd, conn, cfg), adviseUniqueIDs(ctx, cmd.OutOrStdout(), conn, cfg))
 				}
 				return errors.Join(err, printServerNotes(ctx, cmd.OutOrStdout(), conn, o))
 			})
@@ -98,13 +100,13 @@ With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced
 	return cmd
 }
 
-func migrateStatusCommand() *cobra.Command {
+func newStatusCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
 		Short: "List applied and pending migrations",
 		Args:  cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return withDatabase(cmd.Context(), migrateFlags{}, func(ctx context.Context, conn *pgx.Conn, o migrations.Options) error {
+			return withDatabase(cmd.Context(), migrateFlags{}, func(ctx context.Context, conn *pgx.Conn, _ config.Config, o migrations.Options) error {
 				steps, err := migrations.Status(ctx, conn, o)
 				printSteps(cmd.OutOrStdout(), steps, o.Table)
 				return errors.Join(err, printServerNotes(ctx, cmd.OutOrStdout(), conn, o))
@@ -113,7 +115,7 @@ func migrateStatusCommand() *cobra.Command {
 	}
 }
 
-func migratePrintCommand() *cobra.Command {
+func newPrintCommand() *cobra.Command {
 	var f migrateFlags
 	var all bool
 	cmd := &cobra.Command{
@@ -161,7 +163,7 @@ func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer)
 	if err := limitLockWaits(ctx, conn); err != nil {
 		return "", err
 	}
-	if err := checkDroppedState(ctx, conn); err != nil {
+	if err := checkDroppedState(ctx, conn, cfg); err != nil {
 		return "", err
 	}
 
@@ -179,7 +181,7 @@ end
 $walrelay$;
 `
 
-func migrateRoleCommand() *cobra.Command {
+func newRoleCommand() *cobra.Command {
 	var name string
 	cmd := &cobra.Command{
 		Use:   "role",
@@ -276,7 +278,7 @@ func migrateOptions(f migrateFlags, connects bool) (config.Config, migrations.Op
 	return cfg, o, nil
 }
 
-func withDatabase(ctx context.Context, f migrateFlags, do func(context.Context, *pgx.Conn, migrations.Options) error) (err error) {
+func withDatabase(ctx context.Context, f migrateFlags, do func(context.Context, *pgx.Conn, config.Config, migrations.Options) error) (err error) {
 	cfg, o, err := migrateOptions(f, true)
 	if err != nil {
 		return err
@@ -293,7 +295,7 @@ func withDatabase(ctx context.Context, f migrateFlags, do func(context.Context, 
 	}
 
 	o.OneOfMany = cli.ActsOnFleet(ctx)
-	return do(ctx, conn, o)
+	return do(ctx, conn, cfg, o)
 }
 
 func printSteps(w io.Writer, steps []migrations.Step, of outbox.Table) {
@@ -322,9 +324,8 @@ func printSteps(w io.Writer, steps []migrations.Step, of outbox.Table) {
 }
 
 // adviseService suggests ROUTER_SERVICE for a new outbox whose topics would be named after the database.
-func adviseService(w io.Writer, conn *pgx.Conn) {
-	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
-	if err != nil || cfg.Router.Service != "" {
+func adviseService(w io.Writer, conn *pgx.Conn, cfg config.Config) {
+	if cfg.Router.Service != "" {
 		return
 	}
 
@@ -344,4 +345,21 @@ func printServerNotes(ctx context.Context, w io.Writer, conn *pgx.Conn, o migrat
 		fmt.Fprintln(w, printer.FoldList(w, "\nthe server needs attention:\n  "+strings.Join(notes, "\n  ")))
 	}
 	return err
+}
+
+// createShardPublications prepares RELAY_SHARDS for a relay that does not own the table. It changes neither the shard
+// count nor an existing publication.
+func createShardPublications(cmd *cobra.Command, conn *pgx.Conn, cfg config.Config) error {
+	if cfg.Relay.Shards < 2 || cfg.Relay.Mode == relay.Polling {
+		return nil
+	}
+
+	outbox, err := setup.Outbox(cfg.Setup())
+	if err != nil {
+		return err
+	}
+
+	whole := setup.Slots(outbox)
+	whole.Log = cli.NewLogger(config.Log{}, cmd.ErrOrStderr())
+	return whole.EnsureShardPublications(cmd.Context(), conn, cfg.Relay.Shards)
 }

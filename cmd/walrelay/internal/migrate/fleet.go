@@ -15,19 +15,19 @@ import (
 	"walrelay/config"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
 
 // tenantLockTimeout keeps a locked table from blocking the migration of the later ones. DDL statements
 // set their own timeout.
 const tenantLockTimeout = "2s"
 
-// MigrateTables repeats a migrate command for the selected tables of OUTBOX_TABLES, even if some fail.
+// ForEachTable repeats a migrate command for the selected tables of OUTBOX_TABLES, even if some fail.
 // Except for role and mark, these include the tables that matching schemas still lack.
 //
 // It handles one table at a time, because the slot budget goes to the tables that were created first,
 // and because the tables of one schema share the migration lock.
-func MigrateTables(selection string, run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
+func ForEachTable(selection string, run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) (err error) {
 		ctx := cmd.Context()
 		all, _, err := config.LoadAll(os.Environ(), "KAFKA_BROKERS")
@@ -35,7 +35,7 @@ func MigrateTables(selection string, run func(*cobra.Command, []string) error) f
 			return err
 		}
 
-		resolved := runner.Resolve(ctx, all, selection)
+		resolved := supervisor.Resolve(ctx, all, selection)
 		if cmd.Name() != "role" && cmd.Name() != "mark" {
 			resolved.Pipelines = append(resolved.Pipelines, resolved.Missing...)
 		}
@@ -52,7 +52,7 @@ func MigrateTables(selection string, run func(*cobra.Command, []string) error) f
 		}
 
 		if cmd.Name() == "up" {
-			defer func() { err = errors.Join(err, runner.RecordOwners(ctx, all, selection)) }()
+			defer func() { err = errors.Join(err, supervisor.RecordOwners(ctx, all, selection)) }()
 		}
 
 		if cli.IsTable(selection) {

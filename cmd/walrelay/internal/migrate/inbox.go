@@ -10,7 +10,7 @@ import (
 	"walrelay/outbox"
 )
 
-func migrateInboxCommand() *cobra.Command {
+func newInboxCommand() *cobra.Command {
 	var name string
 	cmd := &cobra.Command{
 		Use:         "inbox",

@@ -2,7 +2,6 @@ package migrate
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -12,7 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/cmd/walrelay/internal/marking"
+	"walrelay/cmd/walrelay/internal/migrate/marking"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/internal/plain"
@@ -23,7 +22,7 @@ import (
 	"walrelay/relay"
 )
 
-func migrateMarkCommand() *cobra.Command {
+func newMarkCommand() *cobra.Command {
 	var printOnly bool
 	var retention time.Duration
 	cmd := &cobra.Command{
@@ -43,7 +42,7 @@ continues as before until you roll those out, and then marks the rows that it ha
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if retention != 0 && retention < time.Hour {
-				return &cli.UsageError{Err: errors.New("--retention must be at least 1h, such as 168h")}
+				return cli.Usagef("--retention must be at least 1h, such as 168h")
 			}
 
 			cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")

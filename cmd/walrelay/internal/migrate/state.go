@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -24,11 +23,7 @@ import (
 // checkDroppedState refuses to recreate walrelay_state with RELAY_EXISTING_ROWS=skip. A relay would
 // take the empty table for its first start, and skip the events that are pending by then. ORMs drop
 // walrelay_migrations too, so only the publication and the published rows show that a relay has run.
-func checkDroppedState(ctx context.Context, conn *pgx.Conn) error {
-	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
-	if err != nil {
-		return err
-	}
+func checkDroppedState(ctx context.Context, conn *pgx.Conn, cfg config.Config) error {
 	if cfg.Relay.ExistingRows != relay.SkipRows || cfg.Relay.AfterPublish == checkpoint.Keep {
 		return nil
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 
 	"github.com/jackc/pgx/v5"
 
@@ -14,12 +13,7 @@ import (
 )
 
 // adviseUniqueIDs warns if nothing makes the row ids of the outbox unique.
-func adviseUniqueIDs(ctx context.Context, w io.Writer, conn *pgx.Conn) error {
-	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
-	if err != nil {
-		return err
-	}
-
+func adviseUniqueIDs(ctx context.Context, w io.Writer, conn *pgx.Conn, cfg config.Config) error {
 	outbox, err := setup.Outbox(cfg.Setup())
 	if err != nil {
 		return err

@@ -1,4 +1,5 @@
-package deadletters
+// Package pause implements walrelay pause and walrelay resume.
+package pause
 
 import (
 	"context"
@@ -15,6 +16,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/requests"
 	"walrelay/config"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
@@ -27,8 +29,11 @@ import (
 const withdrawalAdvice = `Deleting or changing a row does not withdraw its event from a stream or from the dead-letter table.
 See docs/operate/audit-and-replay.md#withdraw-waiting-events.`
 
-func PauseCommand() *cobra.Command {
-	var f deadLetterFlags
+// flags are those of pause and resume.
+type flags struct{ requests.Session }
+
+func Command() *cobra.Command {
+	var f flags
 	var topics []string
 	var status bool
 	cmd := &cobra.Command{
@@ -55,13 +60,13 @@ writes to walrelay_state, so run it with the relay's environment.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if status && len(topics) > 0 {
-				return &cli.UsageError{Err: errors.New("--status and --topic cannot be combined: --status shows all topics")}
+				return cli.Usagef("--status and --topic cannot be combined: --status shows all topics")
 			}
 			if err := checkTopicNames(topics); err != nil {
 				return err
 			}
 			if !status {
-				defer f.watchRequest(cmd)()
+				defer f.WatchInterrupt(cmd)()
 			}
 			if cli.ActsOnFleet(cmd.Context()) && status {
 				return f.printFleetPause(cmd)
@@ -70,7 +75,7 @@ writes to walrelay_state, so run it with the relay's environment.`,
 				return f.pauseFleet(cmd, topics)
 			}
 
-			return f.withTable(cmd, func(ctx context.Context, admin *deadletter.Admin, cfg config.Config) error {
+			return f.WithTable(cmd, func(ctx context.Context, admin *deadletter.Admin, cfg config.Config) error {
 				if status {
 					return printPause(ctx, cmd.OutOrStdout(), admin)
 				}
@@ -81,12 +86,13 @@ writes to walrelay_state, so run it with the relay's environment.`,
 
 	cmd.Flags().StringArrayVar(&topics, "topic", nil, "pause only this `topic`; repeatable")
 	cmd.Flags().BoolVar(&status, "status", false, "only show what is paused, since when, and how many rows are waiting")
-	cmd.Flags().DurationVar(&f.wait, "wait", relayWait, "how long to wait for the relay; 0s does not wait")
+	cmd.Flags().DurationVar(&f.Wait, "wait", requests.DefaultWait, "how long to wait for the relay; 0s does not wait")
 	return cmd
 }
 
+// ResumeCommand returns walrelay resume.
 func ResumeCommand() *cobra.Command {
-	var f deadLetterFlags
+	var f flags
 	var topics []string
 	cmd := &cobra.Command{
 		Use:         "resume",
@@ -102,38 +108,34 @@ if RELAY_EXISTING_ROWS in its own environment would refuse the pending rows.`,
   walrelay resume --topic shop.order.created`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			defer f.watchRequest(cmd)()
+			defer f.WatchInterrupt(cmd)()
 			if cli.ActsOnFleet(cmd.Context()) {
 				return f.resumeFleet(cmd, topics)
 			}
-			return f.withTable(cmd, func(ctx context.Context, admin *deadletter.Admin, cfg config.Config) error {
+			return f.WithTable(cmd, func(ctx context.Context, admin *deadletter.Admin, cfg config.Config) error {
 				return f.resume(ctx, cmd.OutOrStdout(), admin, cfg, topics)
 			})
 		},
 	}
 
 	cmd.Flags().StringArrayVar(&topics, "topic", nil, "resume this `topic`; repeatable")
-	cmd.Flags().DurationVar(&f.wait, "wait", relayWait, "how long to wait for the relay; 0s does not wait")
+	cmd.Flags().DurationVar(&f.Wait, "wait", requests.DefaultWait, "how long to wait for the relay; 0s does not wait")
 	return cmd
 }
 
 // checkTopicPause rejects settings with which the relay cannot store the rows of a paused topic.
 func checkTopicPause(cfg config.Config, topics []string) error {
 	if len(topics) > 0 && cfg.Relay.OnPoison == relay.Halt {
-		return &cli.UsageError{
-			errors.New("a relay with RELAY_ON_POISON=halt would halt at the first row of a paused topic: pause the whole relay, or set RELAY_ON_POISON=dead-letter"),
-		}
+		return cli.Usagef("a relay with RELAY_ON_POISON=halt would halt at the first row of a paused topic: pause the whole relay, or set RELAY_ON_POISON=dead-letter")
 	}
 
 	if len(topics) > 0 && !cfg.Relay.UsesDeadLetters() {
-		return &cli.UsageError{
-			errors.New("a relay with RELAY_AFTER_PUBLISH=keep cannot store the rows of a paused topic: pause the whole relay, or set RELAY_KEEP_DEAD_LETTERS=true"),
-		}
+		return cli.Usagef("a relay with RELAY_AFTER_PUBLISH=keep cannot store the rows of a paused topic: pause the whole relay, or set RELAY_KEEP_DEAD_LETTERS=true")
 	}
 	return nil
 }
 
-func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, admin *deadletter.Admin, cfg config.Config, topics []string) error {
+func (f *flags) pause(ctx context.Context, w io.Writer, admin *deadletter.Admin, cfg config.Config, topics []string) error {
 	if err := checkTopicPause(cfg, topics); err != nil {
 		return err
 	}
@@ -159,8 +161,8 @@ func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, admin *deadlet
 	return f.reportStored(w, err)
 }
 
-func (f *deadLetterFlags) setPause(ctx context.Context, admin *deadletter.Admin, pause bool, topics []string) error {
-	limit, err := f.waitLimit(ctx, admin)
+func (f *flags) setPause(ctx context.Context, admin *deadletter.Admin, pause bool, topics []string) error {
+	limit, err := f.WaitLimit(ctx, admin)
 	if err != nil {
 		return err
 	}
@@ -174,8 +176,8 @@ func (f *deadLetterFlags) setPause(ctx context.Context, admin *deadletter.Admin,
 	return admin.AwaitPause(ctx, limit)
 }
 
-func (f *deadLetterFlags) storePause(admin *deadletter.Admin, pause bool, topics []string) error {
-	return f.watch.store(func(ctx context.Context) error { return admin.SetPause(ctx, pause, topics) })
+func (f *flags) storePause(admin *deadletter.Admin, pause bool, topics []string) error {
+	return f.Store(func(ctx context.Context) error { return admin.SetPause(ctx, pause, topics) })
 }
 
 // warnOfSlotExpiry warns if the server would invalidate the slot during a long pause. A failed check
@@ -211,11 +213,11 @@ func pauseCost(cfg config.Config) string {
 
 // reportStored finishes a command whose request has been stored. It succeeds if no relay is
 // running, because the next one applies the request.
-func (f *deadLetterFlags) reportStored(w io.Writer, err error) error {
+func (f *flags) reportStored(w io.Writer, err error) error {
 	switch {
 	case errors.Is(err, deadletter.ErrNoLeader):
 		_, err = fmt.Fprintln(w, "No relay publishes this table now. The change applies to the next one that starts.")
-	case err == nil && f.wait == 0:
+	case err == nil && f.Wait == 0:
 		_, err = fmt.Fprintln(w, "The relay applies the change within seconds.")
 	}
 	return err
@@ -237,7 +239,7 @@ func resumeWarning(ctx context.Context, cfg config.Config) string {
 	return "warning: a relay with these settings exits instead of publishing: " + printer.Escape(postgres.InlineSQL(refusal.Error())) + "\n"
 }
 
-func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, admin *deadletter.Admin, cfg config.Config, topics []string) error {
+func (f *flags) resume(ctx context.Context, w io.Writer, admin *deadletter.Admin, cfg config.Config, topics []string) error {
 	p, err := admin.Pause(ctx)
 	if err != nil {
 		return err
@@ -284,7 +286,7 @@ func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, admin *deadle
 	}
 
 	fmt.Fprintf(w, "resumed: %s\n", strings.Join(topics, ", "))
-	if err != nil || f.wait == 0 {
+	if err != nil || f.Wait == 0 {
 		return f.reportStored(w, err)
 	}
 
@@ -295,7 +297,7 @@ func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, admin *deadle
 	}
 
 	added := more.Without(deadLetters.Numbers)
-	unanswered := f.await(ctx, admin, deadLetters.Numbers, added)
+	unanswered := f.Await(ctx, admin, deadLetters.Numbers, added)
 	if unanswered != nil && !deadletter.IsUnanswered(unanswered) {
 		return unanswered
 	}
@@ -325,7 +327,7 @@ func printPause(ctx context.Context, w io.Writer, admin *deadletter.Admin) error
 		return err
 	}
 
-	if err := cli.PrintColumns(w, pauseHeader, s.rows); err != nil {
+	if err := printer.Table(w, pauseHeader, s.rows); err != nil {
 		return err
 	}
 
@@ -352,7 +354,7 @@ func readPause(ctx context.Context, admin *deadletter.Admin) (s pauseStatus, err
 
 	s.unacknowledged = p.Unacknowledged
 	add := func(what string, since time.Time, pending string) {
-		s.rows = append(s.rows, fmt.Sprintf("%s\t%s\t%s\t%s", what, since.UTC().Format(MinuteLayout), printer.Ago(since, time.Now()), pending))
+		s.rows = append(s.rows, fmt.Sprintf("%s\t%s\t%s\t%s", what, since.UTC().Format(printer.MinuteLayout), printer.Ago(since, time.Now()), pending))
 	}
 	if !p.Since.IsZero() {
 		rows, known, err := admin.Unpublished(ctx)
@@ -379,9 +381,9 @@ func readPause(ctx context.Context, admin *deadletter.Admin) (s pauseStatus, err
 }
 
 func topicFlags(topics []string) string {
-	var flags strings.Builder
+	var text strings.Builder
 	for _, topic := range topics {
-		flags.WriteString(" --topic " + printer.ShellWord(topic))
+		text.WriteString(" --topic " + printer.ShellWord(topic))
 	}
-	return flags.String()
+	return text.String()
 }

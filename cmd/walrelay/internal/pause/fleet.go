@@ -1,4 +1,4 @@
-package deadletters
+package pause
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"walrelay/cmd/walrelay/internal/fleet"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/progress"
+	"walrelay/cmd/walrelay/internal/requests"
 	"walrelay/config"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/state"
@@ -21,10 +22,10 @@ import (
 )
 
 // pauseFleet stores the request of every table before it waits for any relay.
-func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error {
+func (f *flags) pauseFleet(cmd *cobra.Command, topics []string) error {
 	ctx := cmd.Context()
 	out := cmd.OutOrStdout()
-	return f.withFleet(cmd, func(all *fleet.Fleet, line *progress.Line) error {
+	return f.WithFleet(cmd, func(all *fleet.Fleet, line *progress.Line) error {
 		if err := checkTopicPause(all.Template.Config, topics); err != nil {
 			return err
 		}
@@ -36,7 +37,7 @@ func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error 
 		}
 
 		var stored, already []config.Pipeline
-		eachAdmin(ctx, f, all, all.Tables, func(admin *deadletter.Admin) (state.Pause, error) {
+		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin) (state.Pause, error) {
 			before, err := admin.Pause(ctx)
 			if err != nil {
 				return before, err
@@ -77,10 +78,10 @@ func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error 
 }
 
 // resumeFleet resumes the tables that are paused, or the topics wherever they are paused.
-func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error {
+func (f *flags) resumeFleet(cmd *cobra.Command, topics []string) error {
 	ctx := cmd.Context()
 	out := cmd.OutOrStdout()
-	return f.withFleet(cmd, func(all *fleet.Fleet, line *progress.Line) error {
+	return f.WithFleet(cmd, func(all *fleet.Fleet, line *progress.Line) error {
 		type found struct {
 			state.Pause
 			firstStart bool // the relay is resumed before it has published the table
@@ -88,7 +89,7 @@ func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error
 
 		var stored, firstStarts []config.Pipeline
 		pausedTopics := make(map[string]time.Time)
-		eachAdmin(ctx, f, all, all.Tables, func(admin *deadletter.Admin) (before found, err error) {
+		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin) (before found, err error) {
 			before.Pause, err = admin.Pause(ctx)
 			if err != nil {
 				return before, err
@@ -121,7 +122,7 @@ func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error
 			return err
 		}
 		if len(topics) > 0 && len(applied) > 0 {
-			f.line = line
+			f.Line = line
 			note += fmt.Sprintf("%s left in the dead-letter tables\n", printer.Count(f.awaitPausedRows(ctx, all, applied, topics), "row"))
 		}
 
@@ -149,15 +150,15 @@ func isPaused(p state.Pause, topics []string) bool {
 }
 
 // awaitFleet is reportStored for many tables. note has complete lines about requests that are applied later.
-func (f *deadLetterFlags) awaitFleet(ctx context.Context, all *fleet.Fleet, stored []config.Pipeline) (applied []config.Pipeline, note string, err error) {
+func (f *flags) awaitFleet(ctx context.Context, all *fleet.Fleet, stored []config.Pipeline) (applied []config.Pipeline, note string, err error) {
 	if len(stored) == 0 {
 		return nil, "", nil
 	}
-	if f.wait == 0 {
+	if f.Wait == 0 {
 		return nil, "The relay applies the change within seconds.\n", nil
 	}
 
-	applied, withoutRelay, err := all.AwaitPause(ctx, stored, f.wait)
+	applied, withoutRelay, err := all.AwaitPause(ctx, stored, f.Wait)
 	if len(withoutRelay) > 0 {
 		note = fmt.Sprintf("No relay publishes %s now. The change applies to the next one that starts.\n", fleet.Names(cli.PipelineNames(withoutRelay)))
 	}
@@ -166,20 +167,20 @@ func (f *deadLetterFlags) awaitFleet(ctx context.Context, all *fleet.Fleet, stor
 
 // awaitPausedRows waits until the rows of the resumed topics are published, and returns how many remain.
 // The relay publishes them for all tables meanwhile, so the tables share an explicit time limit.
-func (f *deadLetterFlags) awaitPausedRows(ctx context.Context, all *fleet.Fleet, tables []config.Pipeline, topics []string) (left int) {
-	deadline := time.Now().Add(f.wait)
-	eachAdmin(ctx, f, all, tables, func(admin *deadletter.Admin) (int, error) {
+func (f *flags) awaitPausedRows(ctx context.Context, all *fleet.Fleet, tables []config.Pipeline, topics []string) (left int) {
+	deadline := time.Now().Add(f.Wait)
+	requests.EachAdmin(ctx, &f.Session, all, tables, func(admin *deadletter.Admin) (int, error) {
 		rows, err := admin.Select(ctx, pausedRows(topics...))
 		if err != nil {
 			return 0, err
 		}
 
 		own := *f
-		if !f.defaultWait {
-			own.wait = time.Until(deadline)
+		if !f.WaitIsDefault {
+			own.Wait = time.Until(deadline)
 		}
 
-		if err := own.await(ctx, admin, rows.Numbers); err != nil {
+		if err := own.Await(ctx, admin, rows.Numbers); err != nil {
 			return 0, err
 		}
 		return admin.CountRemaining(ctx, rows.Numbers)
@@ -188,13 +189,13 @@ func (f *deadLetterFlags) awaitPausedRows(ctx context.Context, all *fleet.Fleet,
 }
 
 // printFleetPause implements pause --status.
-func (f *deadLetterFlags) printFleetPause(cmd *cobra.Command) error {
+func (f *flags) printFleetPause(cmd *cobra.Command) error {
 	ctx := cmd.Context()
 	out := cmd.OutOrStdout()
-	return f.withFleet(cmd, func(all *fleet.Fleet, line *progress.Line) error {
+	return f.WithFleet(cmd, func(all *fleet.Fleet, line *progress.Line) error {
 		var rows, unacknowledged []string
 		paused := 0
-		eachAdmin(ctx, f, all, all.Tables, func(admin *deadletter.Admin) (pauseStatus, error) { return readPause(ctx, admin) },
+		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin) (pauseStatus, error) { return readPause(ctx, admin) },
 			func(p config.Pipeline, s pauseStatus) {
 				for _, row := range s.rows {
 					rows = append(rows, printer.Escape(p.Name)+"\t"+row)
@@ -206,7 +207,7 @@ func (f *deadLetterFlags) printFleetPause(cmd *cobra.Command) error {
 			})
 
 		line.Clear()
-		if err := cli.PrintColumns(out, "PIPELINE\t"+pauseHeader, rows); err != nil {
+		if err := printer.Table(out, "PIPELINE\t"+pauseHeader, rows); err != nil {
 			return err
 		}
 

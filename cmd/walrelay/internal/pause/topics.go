@@ -1,4 +1,4 @@
-package deadletters
+package pause
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 func checkTopicNames(topics []string) error {
 	for _, topic := range topics {
 		if err := router.CheckTopic(topic); err != nil {
-			return &cli.UsageError{Err: fmt.Errorf("--topic: %w: write the full name of a topic, and repeat --topic for each", err)}
+			return cli.Usagef("--topic: %w: write the full name of a topic, and repeat --topic for each", err)
 		}
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"text/tabwriter"
 	"unicode/utf8"
 
 	"walrelay/postgres"
@@ -89,4 +90,14 @@ func Count(n int, what string) string {
 		return "1 " + what
 	}
 	return fmt.Sprintf("%d %ss", n, what)
+}
+
+// Table aligns tab-separated rows. Without rows it prints nothing.
+func Table(w io.Writer, header string, rows []string) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, header+"\n"+strings.Join(rows, "\n"))
+	return table.Flush()
 }

@@ -69,3 +69,11 @@ func quoted(word string) string {
 	}
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
+
+// Word quotes an id if it is empty or contains spaces or unprintable characters.
+func Word(id string) string {
+	if id == "" || strings.ContainsFunc(id, func(c rune) bool { return c == ' ' || !unicode.IsPrint(c) }) {
+		return strconv.Quote(id)
+	}
+	return id
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -103,4 +104,20 @@ func cutLine(text *string, width int) string {
 	line := (*text)[:end]
 	*text = (*text)[end:]
 	return line
+}
+
+// IndentedJSON prints one value for people and scripts.
+func IndentedJSON(w io.Writer, value any) error {
+	enc := json.NewEncoder(w)
+	enc.SetEscapeHTML(false)
+	enc.SetIndent("", "  ")
+	return enc.Encode(value)
+}
+
+// MinuteLayout formats a time in a table.
+const MinuteLayout = "2006-01-02 15:04"
+
+// WantsColor reports whether w is a terminal that should get colored output.
+func WantsColor(w io.Writer) bool {
+	return IsTerminal(w) && os.Getenv("NO_COLOR") == "" && !strings.EqualFold(os.Getenv("TERM"), "dumb")
 }

@@ -1,3 +1,4 @@
+// Package progress shows how far a long command has got.
 package progress
 
 import (

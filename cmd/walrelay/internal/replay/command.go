@@ -17,7 +17,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
-	"walrelay/cmd/walrelay/internal/demo"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/config"
@@ -76,7 +75,7 @@ RELAY_EXISTING_ROWS=skip).`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := f.check(cmd); err != nil {
-				return &cli.UsageError{Err: fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
+				return cli.Usagef("%w\nsee: %s --help", err, cmd.CommandPath())
 			}
 			if cli.ActsOnFleet(cmd.Context()) {
 				return f.surveyFleet(cmd)
@@ -173,7 +172,7 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 		return err
 	}
 
-	line := progress.NewLine(cmd.ErrOrStderr(), demo.Terminal(cmd.ErrOrStderr()))
+	line := progress.NewLine(cmd.ErrOrStderr(), printer.WantsColor(cmd.ErrOrStderr()))
 	log := cli.NewLogger(cfg.Log, line)
 	for _, w := range warnings {
 		log.Warn(w)
@@ -191,7 +190,7 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 
 	err = f.replay(ctx, cmd, cfg, r, log, line)
 	if _, invalid := errors.AsType[*FilterError](err); invalid {
-		return &cli.UsageError{Err: fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
+		return cli.Usagef("%w\nsee: %s --help", err, cmd.CommandPath())
 	}
 
 	return err
@@ -293,7 +292,7 @@ func (f *replayFlags) failure(s *Survey, r Result, err error) error {
 	if r.Skipped > 0 {
 		fmt.Fprintf(&text, "\n%s skipped as unpublishable:", printer.Count(int(r.Skipped), "event"))
 		for _, fault := range r.Faults {
-			fmt.Fprintf(&text, "\n  row %s, event %s: %v", cli.Word(fault.RowID), cli.Word(fault.EventID), printer.Escape(fault.Err.Error()))
+			fmt.Fprintf(&text, "\n  row %s, event %s: %v", printer.Word(fault.RowID), printer.Word(fault.EventID), printer.Escape(fault.Err.Error()))
 		}
 		if more := int(r.Skipped) - len(r.Faults); more > 0 {
 			fmt.Fprintf(&text, "\n  and %d more", more)

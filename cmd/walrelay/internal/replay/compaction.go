@@ -10,9 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/sink/seeds"
+	"walrelay/cmd/walrelay/internal/cli"
 )
 
 // describeTimeout is short because a dry run otherwise works without Kafka.
@@ -25,12 +24,7 @@ func (r *Replay) CompactedTopics(ctx context.Context, s *Survey) (compacted []st
 		return nil, nil
 	}
 
-	opts, err := r.o.Kafka.Connect(r.o.Log)
-	if err != nil {
-		return nil, err
-	}
-
-	client, err := seeds.NewClient(append(opts, kgo.SeedBrokers(r.o.Kafka.Brokers...), kgo.ClientID(r.o.Kafka.ClientID), kgo.DisableClientMetrics()))
+	client, err := cli.KafkaClient(r.o.Kafka, r.o.Log)
 	if err != nil {
 		return nil, err
 	}

@@ -42,7 +42,7 @@ func confirmReplay(ctx context.Context, cmd *cobra.Command) error {
 	}
 
 	answer := make(chan error, 1)
-	go func() { answer <- cli.ConfirmSlotChange(cmd) }() // a signal does not interrupt the read
+	go func() { answer <- cli.Confirm(cmd) }() // a signal does not interrupt the read
 
 	select {
 	case err := <-answer:

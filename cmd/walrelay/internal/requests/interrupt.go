@@ -1,4 +1,4 @@
-package deadletters
+package requests
 
 import (
 	"context"
@@ -21,16 +21,16 @@ import (
 // request without the command, so Ctrl-C does not cancel a discard.
 type requestWatch struct {
 	interrupted context.Context
-	storing     sync.RWMutex // each call of store holds a read lock
+	storing     sync.RWMutex // each call of Store holds a read lock
 	stored      atomic.Int64 // tables
 	unknown     atomic.Bool  // the result of a commit
 }
 
-// watchRequest handles Ctrl-C until stop is called. The signal still ends the process, so that a calling script stops too.
-func (f *deadLetterFlags) watchRequest(cmd *cobra.Command) (stop func()) {
+// WatchInterrupt handles Ctrl-C until stop is called. The signal still ends the process, so that a calling script stops too.
+func (s *Session) WatchInterrupt(cmd *cobra.Command) (stop func()) {
 	interrupted, interrupt := context.WithCancel(cmd.Context())
 	w := &requestWatch{interrupted: interrupted}
-	f.watch = w
+	s.watch = w
 	if signal.Ignored(os.Interrupt) {
 		return interrupt
 	}
@@ -60,8 +60,9 @@ func (f *deadLetterFlags) watchRequest(cmd *cobra.Command) (stop func()) {
 	}
 }
 
-// store calls write with a context that Ctrl-C cancels, and records the result.
-func (w *requestWatch) store(write func(context.Context) error) error {
+// Store calls write with a context that Ctrl-C cancels, and records the result. Call WatchInterrupt first.
+func (s *Session) Store(write func(context.Context) error) error {
+	w := s.watch
 	w.storing.RLock()
 	defer w.storing.RUnlock()
 

@@ -1,4 +1,4 @@
-package deadletters
+package requests
 
 import (
 	"fmt"
@@ -7,18 +7,18 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 )
 
-// Progress describes how far a step has got. It measures the rate from the first finished rows, because the relay
+// estimate describes how far a step has got. It measures the rate from the first finished rows, because the relay
 // restarts its session before it begins.
-type Progress struct {
-	What string
+type estimate struct {
+	what string
 
 	firstAt   time.Time
 	firstDone int
 }
 
-// Text returns the progress line.
-func (p *Progress) Text(done, total int, now time.Time) string {
-	text := fmt.Sprintf("%s: %d of %s", p.What, done, printer.Count(total, "row"))
+// text returns the progress line.
+func (p *estimate) text(done, total int, now time.Time) string {
+	text := fmt.Sprintf("%s: %d of %s", p.what, done, printer.Count(total, "row"))
 	if p.firstDone == 0 {
 		p.firstAt = now
 		p.firstDone = done

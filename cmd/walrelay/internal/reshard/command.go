@@ -1,8 +1,8 @@
-package slots
+// Package reshard implements walrelay reshard, which changes the number of shards.
+package reshard
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/signal"
@@ -18,7 +18,7 @@ import (
 	"walrelay/relay"
 )
 
-func ReshardCommand() *cobra.Command {
+func Command() *cobra.Command {
 	var to relay.ReshardOptions
 	var timeout time.Duration
 	cmd := &cobra.Command{
@@ -41,10 +41,10 @@ With the current count, it only drops unused slots and creates or corrects the p
 				to.Count, err = strconv.Atoi(args[0])
 			}
 			if err != nil || to.Count < 1 || to.Count > relay.MaxShards {
-				return &cli.UsageError{Err: fmt.Errorf("walrelay reshard takes one argument: the new number of shards, from 1 to %d", relay.MaxShards)}
+				return cli.Usagef("walrelay reshard takes one argument: the new number of shards, from 1 to %d", relay.MaxShards)
 			}
 			if timeout <= 0 {
-				return &cli.UsageError{Err: errors.New("--timeout must be positive, such as 10m")}
+				return cli.Usagef("--timeout must be positive, such as 10m")
 			}
 			return nil
 		},

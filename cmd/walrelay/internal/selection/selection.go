@@ -1,10 +1,9 @@
-package main
+// Package selection implements --pipeline for all commands.
+package selection
 
 import (
 	"cmp"
-	"context"
 	"errors"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -14,18 +13,18 @@ import (
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/migrate"
 	"walrelay/config"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
 
-// selectPipeline implements --pipeline.
-func selectPipeline(cmd *cobra.Command, selection string) error {
+// Apply makes a command act on the selected pipelines, as its cli.Scope allows.
+func Apply(cmd *cobra.Command, selection string) error {
 	if cmd.HasSubCommands() || cmd.Hidden {
 		return nil
 	}
 	s := cli.ScopeOf(cmd)
 	if s == cli.NoPipeline {
 		if selection != "" {
-			return &cli.UsageError{Err: fmt.Errorf("%s does not take --pipeline", cmd.CommandPath())}
+			return cli.Usagef("%s does not take --pipeline", cmd.CommandPath())
 		}
 		return nil
 	}
@@ -34,7 +33,7 @@ func selectPipeline(cmd *cobra.Command, selection string) error {
 	needsPipeline := table != "" || (!s.SpansPipelines() && s != cli.WholeDatabase)
 	if names := config.PipelineNames(os.Environ()); name == "" && needsPipeline && len(names) > 0 {
 		if len(names) > 1 {
-			return &cli.UsageError{Err: fmt.Errorf("%s acts on one pipeline: add --pipeline with one of %s", cmd.CommandPath(), strings.Join(names, ", "))}
+			return cli.Usagef("%s acts on one pipeline: add --pipeline with one of %s", cmd.CommandPath(), strings.Join(names, ", "))
 		}
 		name = names[0]
 	}
@@ -47,7 +46,7 @@ func selectPipeline(cmd *cobra.Command, selection string) error {
 	discovers := config.Discovers(chosen.Environ)
 	switch {
 	case table != "" && !discovers && s != cli.RunningRelay:
-		return &cli.UsageError{Err: fmt.Errorf("--pipeline: %q is a table, which requires OUTBOX_TABLES", table)}
+		return cli.Usagef("--pipeline: %q is a table, which requires OUTBOX_TABLES", table)
 	case table != "" || discovers:
 		return selectTables(cmd, s, chosen, table)
 	case name != "":
@@ -64,11 +63,11 @@ func findPipeline(name string, s cli.Scope) (config.Pipeline, error) {
 	case name == "":
 		return p, nil
 	case len(names) == 0 && config.Discovers(p.Environ):
-		return p, &cli.UsageError{Err: fmt.Errorf("--pipeline: %q is not a table of OUTBOX_TABLES: write schema.table", name)}
+		return p, cli.Usagef("--pipeline: %q is not a table of OUTBOX_TABLES: write schema.table", name)
 	case len(names) == 0 && s != cli.RunningRelay:
-		return p, &cli.UsageError{Err: errors.New("--pipeline requires RELAY_PIPELINES, which is not set")}
+		return p, cli.Usagef("--pipeline requires RELAY_PIPELINES, which is not set")
 	case len(names) > 0 && !slices.Contains(names, name):
-		return p, &cli.UsageError{Err: fmt.Errorf("--pipeline: %q is not in RELAY_PIPELINES: use one of %s", name, strings.Join(names, ", "))}
+		return p, cli.Usagef("--pipeline: %q is not in RELAY_PIPELINES: use one of %s", name, strings.Join(names, ", "))
 	}
 
 	var problems config.Problems
@@ -91,17 +90,17 @@ func selectTables(cmd *cobra.Command, s cli.Scope, p config.Pipeline, table stri
 	case s == cli.WholeDatabase && table == "":
 		return cli.EnterPipeline(cmd, p)
 	case s.SpansPipelines():
-		cmd.SetContext(context.WithValue(cmd.Context(), cli.PipelineKey{}, name))
+		cli.SelectPipeline(cmd, name)
 	case s == cli.ShardableTable:
-		return &cli.UsageError{Err: errors.New("tables of OUTBOX_TABLES cannot be sharded: first give the table its own pipeline in RELAY_PIPELINES")}
+		return cli.Usagef("tables of OUTBOX_TABLES cannot be sharded: first give the table its own pipeline in RELAY_PIPELINES")
 	case s == cli.EachTable:
-		cmd.RunE = migrate.MigrateTables(name, cmd.RunE)
+		cmd.RunE = migrate.ForEachTable(name, cmd.RunE)
 	case table != "":
 		cmd.RunE = forTable(name, cmd.RunE)
 	case s == cli.OneTable:
-		return &cli.UsageError{Err: fmt.Errorf("this command acts on one table: add --pipeline %s, as listed by walrelay status", p.TablePipeline("SCHEMA.TABLE"))}
+		return cli.Usagef("this command acts on one table: add --pipeline %s, as listed by walrelay status", p.TablePipeline("SCHEMA.TABLE"))
 	case cmd.Flags().Changed("pipeline") && cmd.Flag("pipeline").Value.String() == "": // probably an unset shell variable
-		return &cli.UsageError{Err: errors.New("--pipeline is empty: name a table, or omit the flag to act on all tables of OUTBOX_TABLES")}
+		return cli.Usagef("--pipeline is empty: name a table, or omit the flag to act on all tables of OUTBOX_TABLES")
 	default:
 		cli.EnterFleet(cmd, name)
 	}
@@ -117,7 +116,7 @@ func forTable(selection string, run func(*cobra.Command, []string) error) func(*
 			return err
 		}
 
-		resolved := runner.Resolve(cmd.Context(), all, selection)
+		resolved := supervisor.Resolve(cmd.Context(), all, selection)
 		if len(resolved.Pipelines) == 0 {
 			return cmp.Or(errors.Join(resolved.Errors...), cli.NoTableError(selection))
 		}
@@ -127,9 +126,4 @@ func forTable(selection string, run func(*cobra.Command, []string) error) func(*
 		}
 		return run(cmd, args)
 	}
-}
-
-// tablesOf returns OUTBOX_TABLES or, if that is unset, OUTBOX_TABLE.
-func tablesOf(cfg config.Config) string {
-	return cmp.Or(strings.Join(cfg.Pipelines.Tables, ","), cfg.Outbox.Table)
 }

@@ -1,3 +1,4 @@
+// Package slots implements walrelay slot, which lists and changes replication slots.
 package slots
 
 import (
@@ -34,10 +35,10 @@ required if standard input is not a terminal.`,
   walrelay slot recover             # repair a gap with RELAY_AFTER_PUBLISH=keep
   walrelay slot drop                # release the WAL retained for a decommissioned relay
   walrelay slot drop old_debezium   # drop another program's slot`,
-	}, slotListCommand(), slotCreateCommand(), slotDropCommand(), slotAdvanceCommand(), slotRecoverCommand())
+	}, newListCommand(), newCreateCommand(), newDropCommand(), newAdvanceCommand(), newRecoverCommand())
 }
 
-func slotCreateCommand() *cobra.Command {
+func newCreateCommand() *cobra.Command {
 	return slotChange(&cobra.Command{
 		Use:   "create",
 		Short: "Create the relay's slot (REPLICATION_SLOT)",
@@ -47,7 +48,7 @@ func slotCreateCommand() *cobra.Command {
 	})
 }
 
-func slotDropCommand() *cobra.Command {
+func newDropCommand() *cobra.Command {
 	return slotChange(&cobra.Command{
 		Use:   "drop [slot]",
 		Short: "Drop the relay's slot, or the named slot",
@@ -62,7 +63,7 @@ name another program's slot, that program loses the changes that it has not read
 The exit code is 1 if the slot does not exist. A relay that has only polled has none.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 {
-				return &cli.UsageError{Err: errors.New("walrelay slot drop takes one slot at a time")}
+				return cli.Usagef("walrelay slot drop takes one slot at a time")
 			}
 			return nil
 		},
@@ -74,7 +75,7 @@ The exit code is 1 if the slot does not exist. A relay that has only polled has 
 	})
 }
 
-func slotAdvanceCommand() *cobra.Command {
+func newAdvanceCommand() *cobra.Command {
 	var to string
 	cmd := &cobra.Command{
 		Use:   "advance",
@@ -93,7 +94,7 @@ Use it to skip WAL that PostgreSQL cannot decode. The slot must be inactive.`,
 			var err error
 			lsn, err = pglogrepl.ParseLSN(strings.TrimSpace(to))
 			if err != nil || lsn == 0 {
-				return slot.Plan{}, &cli.UsageError{Err: fmt.Errorf("--to: %q is not a valid LSN: use the form 16/B374D848", to)}
+				return slot.Plan{}, cli.Usagef("--to: %q is not a valid LSN: use the form 16/B374D848", to)
 			}
 		}
 		return planner.Advance(ctx, lsn)
@@ -126,7 +127,7 @@ func slotChange(cmd *cobra.Command, plan func(context.Context, *slot.Planner, []
 			}
 
 			if !yes {
-				if err := cli.ConfirmSlotChange(cmd); err != nil {
+				if err := cli.Confirm(cmd); err != nil {
 					return err
 				}
 			}
@@ -189,7 +190,7 @@ func selectSlot(own []*slot.Planner, number int, args []string) (*slot.Planner, 
 	case number >= 1 && number <= len(own):
 		return own[number-1], nil
 	case number != 0 || len(own) > 1 && len(args) == 0:
-		return nil, &cli.UsageError{Err: fmt.Errorf("RELAY_SHARDS is %[1]d, and each shard has a slot: select one with --shard, from 1 to %[1]d", len(own))}
+		return nil, cli.Usagef("RELAY_SHARDS is %[1]d, and each shard has a slot: select one with --shard, from 1 to %[1]d", len(own))
 	}
 	return own[max(0, slices.IndexFunc(own, func(planner *slot.Planner) bool { return slices.Contains(args, planner.Slot) }))], nil
 }

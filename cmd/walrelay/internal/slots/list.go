@@ -13,12 +13,12 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/size"
 	"walrelay/postgres/slot"
-	"walrelay/runner"
+	"walrelay/runner/supervisor"
 )
 
 const slotHeader = "SLOT\tPLUGIN\tDATABASE\tRETAINED\tLAG\tWAL\tREAD BY"
 
-func slotListCommand() *cobra.Command {
+func newListCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:         "list",
@@ -87,7 +87,7 @@ func listFleetSlots(ctx context.Context) (all []tableSlot, err error) {
 		return nil, err
 	}
 
-	conn, id, err := runner.Connect(ctx, f.Template.Config)
+	conn, id, err := supervisor.Connect(ctx, f.Template.Config)
 	if err != nil {
 		return nil, err
 	}
@@ -135,7 +135,7 @@ func printSlotTable(w io.Writer, header string, rows []string, legend string, al
 		return err
 	}
 
-	if err := cli.PrintColumns(w, header, rows); err != nil {
+	if err := printer.Table(w, header, rows); err != nil {
 		return err
 	}
 

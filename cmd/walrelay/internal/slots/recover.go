@@ -23,7 +23,7 @@ import (
 	"walrelay/replication/slotlifecycle"
 )
 
-func slotRecoverCommand() *cobra.Command {
+func newRecoverCommand() *cobra.Command {
 	r := &slotRecovery{}
 	var undecided []string
 	r.cmd = &cobra.Command{
@@ -159,7 +159,7 @@ func (r *slotRecovery) decide(absent *audit.Absent, line *progress.Line) (d slot
 		return d, nil
 	}
 
-	return d, cli.ConfirmSlotChange(r.cmd)
+	return d, cli.Confirm(r.cmd)
 }
 
 // followedIDs shows the progress of storing a list.

@@ -10,12 +10,13 @@ import (
 	"golang.org/x/text/message"
 
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/runner/status"
 )
 
 var numbers = message.NewPrinter(language.English)
 
-// Print prints the text form of one relay's status.
-func Print(w io.Writer, s Report, note string, now time.Time) {
+// printReport prints the text form of one relay's status.
+func printReport(w io.Writer, s status.Report, note string, now time.Time) {
 	out := printer.FieldWriter{W: w}
 	if note != "" {
 		printer.Paragraph(w, "", note)
@@ -24,9 +25,9 @@ func Print(w io.Writer, s Report, note string, now time.Time) {
 		switch {
 		case !s.Ready:
 			state = "NOT READY: " + s.Reason
-		case s.State == stateLagging && s.Phase == "standby":
+		case s.State == status.StateLagging && s.Phase == "standby":
 			state = "ready as a standby, but the leader is LAGGING"
-		case s.State == stateLagging:
+		case s.State == status.StateLagging:
 			state = "ready, but LAGGING"
 		}
 
@@ -41,7 +42,7 @@ func Print(w io.Writer, s Report, note string, now time.Time) {
 			why = "another relay is the leader"
 		}
 
-		out.Line("mode", "%s for %s: %s", activity, durationText(now.Sub(s.Since)), why)
+		out.Line("mode", "%s for %s: %s", activity, status.DurationText(now.Sub(s.Since)), why)
 		out.Line("rate", "%s, %s published since startup", rate(s.Rate), numbers.Sprint(s.Published))
 
 		for i, l := range s.Latency {
@@ -75,13 +76,13 @@ func Print(w io.Writer, s Report, note string, now time.Time) {
 	out.Line("table", "%s%s", s.Table, topics)
 	switch {
 	case s.Pending == nil && s.Oldest != nil:
-		out.Line("backlog", "an unknown number of rows, the oldest for %s", durationText(s.lag()))
+		out.Line("backlog", "an unknown number of rows, the oldest for %s", status.DurationText(s.Lag()))
 	case s.Pending == nil:
 		out.Line("backlog", "unknown")
 	case *s.Pending == 0:
 		out.Line("backlog", "none")
 	default:
-		out.Line("backlog", "%s, the oldest for %s", countGrouped(*s.Pending, "row"), durationText(time.Duration(*s.Oldest*float64(time.Second))))
+		out.Line("backlog", "%s, the oldest for %s", countGrouped(*s.Pending, "row"), status.DurationText(time.Duration(*s.Oldest*float64(time.Second))))
 	}
 
 	if s.Slot != nil {
@@ -89,11 +90,11 @@ func Print(w io.Writer, s Report, note string, now time.Time) {
 	}
 
 	if g := s.Gap; g != nil {
-		out.Line("WAL gap", "%s ago: %s to %s (%s, recovery: %s)", durationText(now.Sub(g.At)), g.From, g.To, g.Cause, g.Recovery)
+		out.Line("WAL gap", "%s ago: %s to %s (%s, recovery: %s)", status.DurationText(now.Sub(g.At)), g.From, g.To, g.Cause, g.Recovery)
 	}
 
 	if s.Last != nil {
-		out.Line("error", "%s ago: %s", durationText(now.Sub(s.Last.At)), s.Last.Text)
+		out.Line("error", "%s ago: %s", status.DurationText(now.Sub(s.Last.At)), s.Last.Text)
 	}
 
 	for _, t := range s.ToDo {
@@ -103,7 +104,7 @@ func Print(w io.Writer, s Report, note string, now time.Time) {
 }
 
 // slotText describes the slot's lag, and the limit that its WAL would reach first.
-func slotText(s Report) string {
+func slotText(s status.Report) string {
 	current := s.Counted != nil || s.Phase == "streaming" // otherwise any figures are those of the last stream
 	if s.WALStatus == "" || !current {
 		return s.Slot.Slot + ": lag and retained WAL are unknown"
@@ -113,8 +114,8 @@ func slotText(s Report) string {
 	if s.Confirmed == "0/0" { // the slot is being created
 		lag = "unknown"
 	}
-	if s.slotLag() >= time.Second {
-		lag += " and " + durationText(s.slotLag())
+	if s.SlotLag() >= time.Second {
+		lag += " and " + status.DurationText(s.SlotLag())
 	}
 
 	text := fmt.Sprintf("%s: lag %s, retains %s of WAL", s.Slot.Slot, lag, bytesText(float64(s.RetainedBytes)))
@@ -177,17 +178,4 @@ func bytesText(n float64) string {
 		return fmt.Sprintf("%.0f B", n)
 	}
 	return fmt.Sprintf("%.*f %s", decimals(n), n, units[i])
-}
-
-// durationText rounds d more coarsely the longer it is.
-func durationText(d time.Duration) string {
-	switch {
-	case d < 0:
-		return "0s"
-	case d < time.Hour:
-		return d.Round(time.Second).String()
-	case d < 48*time.Hour:
-		return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
-	}
-	return fmt.Sprintf("%d days", int(d.Hours()/24))
 }

@@ -9,12 +9,13 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/relay"
 	"walrelay/relay/monitor"
+	"walrelay/runner/status"
 )
 
 // Long text is wrapped and control characters are escaped.
 func TestStatusFitsATerminal(t *testing.T) {
 	now := time.Now()
-	s := Report{Status: relay.Status{Mode: "wal", Phase: "streaming", Since: now.Add(-90 * time.Second), Reason: strings.Repeat("very long words ", 20)}}
+	s := status.Report{Status: relay.Status{Mode: "wal", Phase: "streaming", Since: now.Add(-90 * time.Second), Reason: strings.Repeat("very long words ", 20)}}
 	s.Table = "public.outbox"
 	s.Topics = []string{"\x1b[31m<script>" + strings.Repeat("x", 200), "b"}
 	s.AllTopics = 2
@@ -23,7 +24,7 @@ func TestStatusFitsATerminal(t *testing.T) {
 	s.Slot = &monitor.Slot{Slot: "walrelay", RetainedBytes: 3 << 30, SafeWALSize: -1, WALStatus: "extended"}
 	s.ToDo = []monitor.ToDo{{Text: "2 rows are dead-lettered", Command: "walrelay dead-letter list"}}
 	var b strings.Builder
-	Print(&b, s, "", now)
+	printReport(&b, s, "", now)
 
 	for line := range strings.Lines(b.String()) {
 		if n := utf8.RuneCountInString(strings.TrimSuffix(line, "\n")); n > printer.Screen {
@@ -50,7 +51,7 @@ func TestStatusShowsALaggingSlotAndItsNearerLimit(t *testing.T) {
 	s.Slot = &monitor.Slot{Slot: "walrelay", WALStatus: "reserved", SafeWALSize: 12 << 30, BytesUntilDrop: new(int64(10 << 30)), LagSeconds: new(90.0)}
 	s.Classify(noon)
 	var b strings.Builder
-	Print(&b, s, "", noon)
+	printReport(&b, s, "", noon)
 
 	text := strings.Join(strings.Fields(b.String()), " ")
 	for _, want := range []string{"the leader is LAGGING", "another relay is the leader", "lag 0 B and 1m30s", "WAL (10 GiB more until the relay drops"} {
@@ -62,10 +63,10 @@ func TestStatusShowsALaggingSlotAndItsNearerLimit(t *testing.T) {
 
 func TestStatusCallsPercentilesEstimates(t *testing.T) {
 	for _, latency := range [][]monitor.Latency{nil, {{Stage: "sent until acknowledged", Median: 768, P95: 998}}} {
-		var s Report
+		var s status.Report
 		s.Latency = latency
 		var b strings.Builder
-		Print(&b, s, "", time.Now())
+		printReport(&b, s, "", time.Now())
 		if strings.Contains(b.String(), "estimated") != (latency != nil) {
 			t.Errorf("with %d stages:\n%s", len(latency), &b)
 		}
@@ -83,7 +84,7 @@ func TestStatusShowsNoUnknownFigureAsZero(t *testing.T) {
 		{slot: monitor.Slot{WALStatus: "reserved", Confirmed: "0/0", RetainedBytes: 56}, sampled: new(noon), want: "lag unknown, retains 56 B"},
 		{slot: monitor.Slot{WALStatus: "reserved", Confirmed: "0/1"}, sampled: new(noon), want: "lag 0 B, retains 0 B"},
 	} {
-		s := Report{Status: relay.Status{Phase: "connecting", Slot: &c.slot}}
+		s := status.Report{Status: relay.Status{Phase: "connecting", Slot: &c.slot}}
 		s.Counted = c.sampled
 		if got := slotText(s); !strings.Contains(got, c.want) {
 			t.Errorf("%+v is shown as %q, want %q", c.slot, got, c.want)

@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/runner/status"
 )
 
 const (
@@ -22,9 +23,9 @@ const (
 	staleCount = 10 * time.Second
 )
 
-// Overview prints the result of NewOverview with one line for each pipeline. It shortens the last
+// printOverview prints the result of status.NewOverview with one line for each pipeline. It shortens the last
 // column to fit width, unless that is 0.
-func Overview(w io.Writer, s Report, note string, width int, now time.Time) {
+func printOverview(w io.Writer, s status.Report, note string, width int, now time.Time) {
 	if note != "" {
 		printer.Paragraph(w, "", note)
 	}
@@ -62,13 +63,13 @@ func Overview(w io.Writer, s Report, note string, width int, now time.Time) {
 	printPolled(w, s)
 
 	details := "--pipeline NAME"
-	if len(s.Pipelines) > 0 && !slices.ContainsFunc(s.Pipelines, func(p Report) bool { return p.Shard == "" }) {
+	if len(s.Pipelines) > 0 && !slices.ContainsFunc(s.Pipelines, func(p status.Report) bool { return p.Shard == "" }) {
 		details = "--json"
 	}
 	fmt.Fprintln(w, "For details: walrelay status", details)
 }
 
-func printPipelines(w io.Writer, all []Report, width int, now time.Time) {
+func printPipelines(w io.Writer, all []status.Report, width int, now time.Time) {
 	lines := [][4]string{{"PIPELINE", "STATE", "BACKLOG", "PROBLEM OR TABLE"}}
 	for _, s := range all {
 		backlog := "unknown"
@@ -77,13 +78,13 @@ func printPipelines(w io.Writer, all []Report, width int, now time.Time) {
 		}
 
 		detail := cmp.Or(s.Problem, s.Database+" "+s.Table)
-		if s.State == stateTopicPaused { // the summary has the topic
+		if s.State == status.StateTopicPaused { // the summary has the topic
 			detail = s.Database + " " + s.Table
 		}
 		if s.Phase == "standby" && s.Counted != nil && now.Sub(*s.Counted) >= staleCount {
-			detail += " (checked " + durationText(now.Sub(*s.Counted)) + " ago)"
+			detail += " (checked " + status.DurationText(now.Sub(*s.Counted)) + " ago)"
 		}
-		lines = append(lines, [4]string{printer.Escape(s.name()), printer.Escape(s.State), backlog, printer.Escape(detail)})
+		lines = append(lines, [4]string{printer.Escape(s.Name()), printer.Escape(s.State), backlog, printer.Escape(detail)})
 	}
 
 	var widths [3]int
@@ -105,12 +106,12 @@ func printPipelines(w io.Writer, all []Report, width int, now time.Time) {
 }
 
 // printPolled explains why pipelines poll, and names a few of the listed ones.
-func printPolled(w io.Writer, s Report) {
+func printPolled(w io.Writer, s status.Report) {
 	for _, reason := range slices.Sorted(maps.Keys(s.Summary.Polled)) {
 		var names []string
 		for _, p := range s.Pipelines {
-			if p.pollingReason() == reason {
-				names = append(names, p.name())
+			if p.PollingReason() == reason {
+				names = append(names, p.Name())
 			}
 		}
 

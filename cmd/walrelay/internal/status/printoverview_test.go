@@ -10,13 +10,14 @@ import (
 
 	"walrelay/relay"
 	"walrelay/relay/monitor"
+	"walrelay/runner/status"
 )
 
 var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
 // report returns the report of an idle leader, after applying changes.
-func report(name string, changes ...func(*Report)) Report {
-	s := Report{Pipeline: name, Database: "shop", ProcessInfo: ProcessInfo{PID: 1}, Status: relay.Status{Ready: true, Phase: "polling"}}
+func report(name string, changes ...func(*status.Report)) status.Report {
+	s := status.Report{Pipeline: name, Database: "shop", ProcessInfo: status.ProcessInfo{PID: 1}, Status: relay.Status{Ready: true, Phase: "polling"}}
 	s.Table = name
 	s.Counted = new(noon)
 	s.HasLeader = new(true)
@@ -28,59 +29,26 @@ func report(name string, changes ...func(*Report)) Report {
 	return s
 }
 
-func standby(s *Report)    { s.Phase = "standby" }
-func leaderless(s *Report) { s.HasLeader = new(false) }
-func peeked(s *Report)     { s.PID, s.Phase, s.Ready, s.Reason = 0, "", false, "no relay answers" }
-func failed(s *Report) {
+func standby(s *status.Report)    { s.Phase = "standby" }
+func leaderless(s *status.Report) { s.HasLeader = new(false) }
+func failed(s *status.Report) {
 	s.Phase = "failed"
 	s.Ready = false
 	s.Reason = "2 problems:\n  first\n  second"
 }
 
-func backlog(seconds float64) func(*Report) {
-	return func(s *Report) { s.Pending, s.Oldest = new(int64(48_000)), &seconds }
+func backlog(seconds float64) func(*status.Report) {
+	return func(s *status.Report) { s.Pending, s.Oldest = new(int64(48_000)), &seconds }
 }
 
-func toDo(text, command string) func(*Report) {
-	return func(s *Report) { s.ToDo = append(s.ToDo, monitor.ToDo{Text: text, Command: command}) }
-}
-
-func errorAgo(d time.Duration) func(*Report) {
-	return func(s *Report) { s.Last = &monitor.Failure{Text: "lock timeout", At: noon.Add(-d)} }
-}
-
-func TestClassify(t *testing.T) {
-	for _, c := range []struct {
-		s              Report
-		state, problem string
-	}{
-		{report("idle"), "polling", ""},
-		{report("failed", failed), "failed", "2 problems: first; second"},
-		{report("unfit standby", standby, func(s *Report) { s.Ready, s.Reason = false, "no privilege" }), "not ready", "no privilege"},
-		{report("another replica leads", standby, backlog(10)), "leader elsewhere", ""},
-		{report("leader unknown", standby, func(s *Report) { s.Backlog = monitor.Backlog{} }), "standby", ""},
-		{report("no replica leads", standby, leaderless, backlog(90)), "no leader", "No relay is active: nothing is published"},
-		{report("the leader hangs", standby, backlog(90)), "lagging", "The oldest row has been pending for 1m30s; another relay is the leader"},
-		{report("old count", standby, backlog(90), func(s *Report) { s.Counted = new(noon.Add(-89 * time.Second)) }), "leader elsewhere", ""},
-		{report("two actions", standby, toDo("A", "a"), toDo("B", "b")), "needs action", "A → a; B → b"},
-		{report("paused", standby, toDo("Paused", "resume"), func(s *Report) { s.Paused = new(noon) }), "paused", "Paused → resume"},
-		{report("retrying", errorAgo(time.Second)), "recent error", "lock timeout"},
-		{report("recovered", errorAgo(time.Hour)), "polling", ""},
-		{report("from PostgreSQL", peeked), "leader elsewhere", ""},
-		{report("from PostgreSQL, no relay", peeked, leaderless, toDo("None", "run")), "no leader", "None → run"},
-		{report("PostgreSQL refuses", peeked, func(s *Report) { s.Backlog, s.Reason = monitor.Backlog{}, "denied" }), "not ready", "denied"},
-	} {
-		c.s.Classify(noon)
-		if c.s.State != c.state || c.s.Problem != c.problem {
-			t.Errorf("%s: got %q and %q, want %q and %q", c.s.Pipeline, c.s.State, c.s.Problem, c.state, c.problem)
-		}
-	}
+func toDo(text, command string) func(*status.Report) {
+	return func(s *status.Report) { s.ToDo = append(s.ToDo, monitor.ToDo{Text: text, Command: command}) }
 }
 
 // tenantReports returns 5,000 polled tenants. The last three are busy, without a leader, and failed.
-func tenantReports() (all []Report) {
+func tenantReports() (all []status.Report) {
 	for i := range 5000 {
-		all = append(all, report(fmt.Sprintf("t_%04d.outbox", i), func(s *Report) { s.Why, s.Poll = "no slot", &monitor.Poll{Because: "no slot"} }))
+		all = append(all, report(fmt.Sprintf("t_%04d.outbox", i), func(s *status.Report) { s.Why, s.Poll = "no slot", &monitor.Poll{Because: "no slot"} }))
 	}
 	backlog(10)(&all[4997])
 	leaderless(&all[4998])
@@ -88,34 +56,9 @@ func tenantReports() (all []Report) {
 	return all
 }
 
-func TestViewSelectsPipelines(t *testing.T) {
-	for _, c := range []struct {
-		view             View
-		matching, listed int
-		first            []string
-	}{
-		{View{}, 5000, 5000, []string{"t_0000", "t_0001"}},
-		{View{Limit: 4}, 5000, 4, []string{"t_4999", "t_4998", "t_4997", "t_0000"}},
-		{View{Filter: " T_499", Limit: 2}, 10, 2, []string{"t_4999", "t_4998"}},
-		{View{Filter: "no leader"}, 1, 1, []string{"t_4998"}},
-		{View{Filter: "second"}, 1, 1, []string{"t_4999"}},
-		{View{Filter: "t_.*"}, 0, 0, nil},
-	} {
-		s := NewOverview(ProcessInfo{}, tenantReports(), c.view, noon)
-		if s.Ready || s.Summary.Total != 5000 || s.Summary.Problems != 2 || s.Summary.Matching != c.matching || len(s.Pipelines) != c.listed {
-			t.Fatalf("%+v: ready %v, %d listed, %+v", c.view, s.Ready, len(s.Pipelines), s.Summary)
-		}
-		for i, name := range c.first {
-			if got := s.Pipelines[i].Pipeline; got != name+".outbox" {
-				t.Errorf("%+v: pipeline %d is %s, want %s", c.view, i, got, name)
-			}
-		}
-	}
-}
-
 func TestOverviewOfAFleet(t *testing.T) {
 	var b strings.Builder
-	Overview(&b, NewOverview(ProcessInfo{}, tenantReports(), View{Limit: 4}, noon), "", 0, noon)
+	printOverview(&b, status.NewOverview(status.ProcessInfo{}, tenantReports(), status.View{Limit: 4}, noon), "", 0, noon)
 	const want = `5,000 pipelines: 1 failed, 1 no leader, 4,998 polling
 
 PIPELINE       STATE      BACKLOG      PROBLEM OR TABLE
@@ -134,10 +77,10 @@ t_4999.outbox and 4,996 more
 }
 
 func TestOverviewKeepsAPipelineOnOneLine(t *testing.T) {
-	reports := []Report{report("a\n\x1b[2J.outbox", toDo(strings.Repeat("é", 200), "walrelay resume"))}
+	reports := []status.Report{report("a\n\x1b[2J.outbox", toDo(strings.Repeat("é", 200), "walrelay resume"))}
 	for width, end := range map[int]string{0: "é → walrelay resume", 100: "é…"} {
 		var b strings.Builder
-		Overview(&b, NewOverview(ProcessInfo{}, reports, View{}, noon), "", width, noon)
+		printOverview(&b, status.NewOverview(status.ProcessInfo{}, reports, status.View{}, noon), "", width, noon)
 		lines := strings.Split(b.String(), "\n")
 		i := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, `a\n\x1b[2J.outbox  needs action`) })
 		if i < 0 || !strings.HasSuffix(lines[i], end) || width > 0 && utf8.RuneCountInString(lines[i]) != width {
@@ -148,44 +91,34 @@ func TestOverviewKeepsAPipelineOnOneLine(t *testing.T) {
 
 func TestOverviewDatesTheOldCountOfAStandby(t *testing.T) {
 	var b strings.Builder
-	Overview(&b, NewOverview(ProcessInfo{}, []Report{report("a", standby)}, View{}, noon), "", 0, noon.Add(90*time.Second))
+	printOverview(&b, status.NewOverview(status.ProcessInfo{}, []status.Report{report("a", standby)}, status.View{}, noon), "", 0, noon.Add(90*time.Second))
 	if want := "leader elsewhere  0 rows   shop a (checked 1m30s ago)"; !strings.Contains(b.String(), want) {
 		t.Errorf("the overview lacks %q:\n%s", want, &b)
 	}
 }
 
-// A command must recognize its relay even if the view omits its pipeline.
-func TestRunsAnyIgnoresTheView(t *testing.T) {
-	for _, view := range []View{{Limit: 1}, {Filter: "nothing"}} {
-		s := NewOverview(ProcessInfo{}, []Report{report("a"), report("b/t.outbox")}, view, noon)
-		if !s.RunsAny([]string{"b"}) || s.RunsAny([]string{"c"}) {
-			t.Errorf("%+v: names %q", view, s.Summary.Names)
-		}
-	}
-}
-
 func TestPausedTopicDoesNotHideDeadLetters(t *testing.T) {
-	paused := func(s *Report) {
+	paused := func(s *status.Report) {
 		s.PausedTopics = []string{"orders"}
 		s.DeadLetters = []monitor.DeadLetterCount{{Reason: "paused", Rows: 50_000}}
 		toDo("Topic orders is paused", "walrelay resume --topic orders")(s)
 	}
 
-	deadLetters := func(rows int64) func(*Report) {
-		return func(s *Report) {
+	deadLetters := func(rows int64) func(*status.Report) {
+		return func(s *status.Report) {
 			s.DeadLetters = append(s.DeadLetters, monitor.DeadLetterCount{Reason: "poison", Rows: rows})
 			toDo(fmt.Sprint(rows, " rows are dead-lettered"), "walrelay dead-letter list")(s)
 		}
 	}
 
-	var all []Report
+	var all []status.Report
 	for i := range 24 {
 		all = append(all, report(fmt.Sprintf("t.%02d", i), paused))
 	}
 
 	all = append(all, report("a.few", paused, deadLetters(1)), report("b.many", deadLetters(20_000)))
 	var b strings.Builder
-	Overview(&b, NewOverview(ProcessInfo{}, all, View{Limit: 3}, noon), "", 76, noon)
+	printOverview(&b, status.NewOverview(status.ProcessInfo{}, all, status.View{Limit: 3}, noon), "", 76, noon)
 
 	const want = `26 pipelines: 2 needs action, 24 topic paused
 Topic orders is paused in 25 pipelines: walrelay resume --topic orders

@@ -1,10 +1,8 @@
-package main
+package version
 
 import (
 	"runtime/debug"
 	"testing"
-
-	"walrelay/cmd/walrelay/internal/cli"
 )
 
 func TestVersionOfAModule(t *testing.T) {
@@ -23,7 +21,7 @@ func TestVersionOfAModule(t *testing.T) {
 		{"a directory", replacedBy("(devel)"), "unknown"},
 		{"a tagged checkout", debug.Module{Version: "v1.2.3"}, "v1.2.3"},
 	} {
-		if got := cli.VersionOf(&debug.BuildInfo{Main: c.main}); got != c.want {
+		if got := fromBuildInfo(&debug.BuildInfo{Main: c.main}); got != c.want {
 			t.Errorf("%s: version %q, want %q", c.name, got, c.want)
 		}
 	}

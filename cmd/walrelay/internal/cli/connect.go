@@ -1,0 +1,74 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/config"
+	"walrelay/postgres"
+	"walrelay/sink"
+	"walrelay/sink/seeds"
+)
+
+// ConnectTimeout bounds the wait for a database that does not answer.
+const ConnectTimeout = 10 * time.Second
+
+// Connect opens a connection for a command.
+func Connect(ctx context.Context, db config.Database) (*pgx.Conn, error) {
+	pc, err := postgres.ParseURL(db.URL)
+	if err != nil {
+		return nil, config.Problems(db.Validate())
+	}
+
+	pc.RuntimeParams["application_name"] = "walrelay"
+	pc.ConnectTimeout = cmp.Or(pc.ConnectTimeout, ConnectTimeout) // per host
+	return postgres.OrStandby(pc, func(pc *pgx.ConnConfig) (*pgx.Conn, error) {
+		postgres.ApplySettingsAfterConnect(&pc.Config)
+		return pgx.ConnectConfig(ctx, pc)
+	})
+}
+
+// ConnectReadOnly connects to DATABASE_URL. The other settings may still be incomplete, so they are
+// not validated.
+func ConnectReadOnly(ctx context.Context) (*pgx.Conn, error) {
+	connectionEnv := slices.DeleteFunc(os.Environ(), func(s string) bool { return !strings.HasPrefix(s, "DATABASE_") && !strings.HasPrefix(s, "PG") })
+	cfg, _, err := config.Load(connectionEnv, "KAFKA_BROKERS")
+	if err != nil {
+		return nil, err
+	}
+
+	database, err := postgres.ParseDatabase(cfg.Database.URL, nil)
+	if err != nil {
+		return nil, err
+	}
+
+	conn, err := postgres.Connect(ctx, database, 0)
+	if err != nil {
+		return nil, err
+	}
+
+	if _, err := conn.Exec(ctx, "SET default_transaction_read_only = on"); err != nil {
+		return nil, errors.Join(fmt.Errorf("make the session read-only: %w", err), conn.Close(ctx))
+	}
+
+	return conn, nil
+}
+
+// KafkaClient creates a client that sends no metrics to the brokers.
+func KafkaClient(kafka sink.Config, log *slog.Logger, further ...kgo.Opt) (*kgo.Client, error) {
+	opts, err := kafka.Connect(log)
+	if err != nil {
+		return nil, err
+	}
+	return seeds.NewClient(append(opts, kgo.SeedBrokers(kafka.Brokers...), kgo.ClientID(kafka.ClientID), kgo.DisableClientMetrics()), further...)
+}
