@@ -17,9 +17,9 @@ import (
 	"walrelay/postgres"
 )
 
-// MaxPipelines is the largest number of relays in one process. Each shard and each table of
+// maxPipelines is the largest number of relays in one process. Each shard and each table of
 // OUTBOX_TABLES counts as one.
-const MaxPipelines = 256
+const maxPipelines = 256
 
 const overridePrefix = "PIPELINE_"
 
@@ -45,8 +45,8 @@ func ValidateNames(names []string) []error { return Pipelines{Names: names, Pool
 
 // Validate rejects invalid patterns, and names that do not map to distinct variable prefixes.
 func (p Pipelines) Validate() (errs []error) {
-	if len(p.Names) > MaxPipelines {
-		errs = append(errs, fmt.Errorf("RELAY_PIPELINES: %d pipelines exceed the maximum of %d: split them across deployments", len(p.Names), MaxPipelines))
+	if len(p.Names) > maxPipelines {
+		errs = append(errs, fmt.Errorf("RELAY_PIPELINES: %d pipelines exceed the maximum of %d: split them across deployments", len(p.Names), maxPipelines))
 	}
 
 	for _, pattern := range p.Tables {

@@ -12,8 +12,8 @@ import (
 	"walrelay/relay"
 )
 
-// MaxPooledTables is the largest number of pooled tables in one process.
-const MaxPooledTables = 5000
+// maxPooledTables is the largest number of pooled tables in one process.
+const maxPooledTables = 5000
 
 const maxPoolWorkers = 64
 
@@ -131,18 +131,18 @@ func MemoryShares(relays []Pipeline) (limit size.Bytes, shares int) {
 	if !slices.ContainsFunc(relays, Pipeline.Discovers) {
 		return relays[0].MemoryLimit(Usage{Relays: len(relays)}), len(relays)
 	}
-	limit = relays[0].MemoryLimit(Usage{Relays: MaxPipelines})
-	return limit, min(MaxPipelines, 1+int((limit-relay.MinMemoryLimit)/minMemoryPerRelay))
+	limit = relays[0].MemoryLimit(Usage{Relays: maxPipelines})
+	return limit, min(maxPipelines, 1+int((limit-relay.MinMemoryLimit)/minMemoryPerRelay))
 }
 
 // CheckCapacity returns an error if the process of p cannot run this much.
 func (p Pipeline) CheckCapacity(u Usage) error {
-	if u.Relays > MaxPipelines {
+	if u.Relays > maxPipelines {
 		return fmt.Errorf("RELAY_PIPELINES, RELAY_SHARDS and OUTBOX_TABLES: %d tables and shards exceed the maximum of %d: split them across deployments",
-			u.Relays, MaxPipelines)
+			u.Relays, maxPipelines)
 	}
-	if u.Pooled > MaxPooledTables {
-		return fmt.Errorf("OUTBOX_TABLES: %d pooled tables exceed the maximum of %d: split them across deployments", u.Pooled, MaxPooledTables)
+	if u.Pooled > maxPooledTables {
+		return fmt.Errorf("OUTBOX_TABLES: %d pooled tables exceed the maximum of %d: split them across deployments", u.Pooled, maxPooledTables)
 	}
 
 	if limit, least := p.MemoryLimit(u), relay.MinMemoryLimit+u.memory(minMemoryPerRelay, minMemoryPerTable); limit < least {

@@ -98,7 +98,7 @@ func (a *Absent) Close() {
 	}
 }
 
-// selectCandidates selects the rows that handover.Candidates describes. A rewrite of the table never makes
+// selectCandidates selects the rows that slotlifecycle.Candidates describes. A rewrite of the table never makes
 // an xmin older, so the horizon excludes rows even if it cannot date the others.
 func (a *Absent) selectCandidates(ctx context.Context, rd *reader.Reader, m marks, sel *reader.Selection) (err error) {
 	h := a.candidates.Horizon

@@ -128,7 +128,7 @@ func runAudit(cmd *cobra.Command, o Options, eventID string, output auditOutput)
 		return err
 	}
 	if eventID != "" {
-		return auditEvent(ctx, cmd.OutOrStdout(), EventOptions{Options: WithSettings(o, cfg), EventID: eventID}, cfg, output.json)
+		return auditEvent(ctx, cmd.OutOrStdout(), eventOptions{Options: WithSettings(o, cfg), EventID: eventID}, cfg, output.json)
 	}
 
 	report, err := Run(ctx, WithSettings(o, cfg))

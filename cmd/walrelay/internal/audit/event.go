@@ -52,23 +52,23 @@ type Event struct {
 	Keeps     bool       `json:"-"` // the table is published with RELAY_AFTER_PUBLISH=keep
 }
 
-// EventOptions select one event. The time range of Options is ignored.
-type EventOptions struct {
+// eventOptions select one event. The time range of Options is ignored.
+type eventOptions struct {
 	Options
 	EventID   string
 	BlockKeys bool          // RELAY_POISON_SCOPE=key
 	Slots     []*slot.Names // one for each shard
 }
 
-// ErrInvalidID means that a value is invalid for the type of the event id column.
-var ErrInvalidID = errors.New("--event-id")
+// errInvalidID means that a value is invalid for the type of the event id column.
+var errInvalidID = errors.New("--event-id")
 
 // confirmWait is how long a healthy slot may take to confirm the end of the WAL.
 const confirmWait = 20 * time.Second
 
-// Find reports where an event is. It needs Kafka only if PostgreSQL does not show that the event is
+// findEvent reports where an event is. It needs Kafka only if PostgreSQL does not show that the event is
 // unpublished, so it also works while Kafka is unavailable.
-func Find(ctx context.Context, o EventOptions) (*Event, error) {
+func findEvent(ctx context.Context, o eventOptions) (*Event, error) {
 	defer o.Line.Clear()
 
 	a, err := newAudit(o.Options)
@@ -93,7 +93,7 @@ func Find(ctx context.Context, o EventOptions) (*Event, error) {
 
 type finder struct {
 	audit   *audit
-	options EventOptions
+	options eventOptions
 	table   *reader.Reader
 	event   Event
 }
@@ -109,7 +109,7 @@ func (f *finder) run(ctx context.Context) error {
 	id := postgres.Literal(f.options.EventID) + "::" + typ
 	_, err := postgres.QuerySimple(ctx, f.table.Conn.PgConn(), "/* walrelay:value */ select "+id)
 	if pg, _ := errors.AsType[*pgconn.PgError](err); postgres.IsInvalidValue(err) {
-		return fmt.Errorf("%w: %s", ErrInvalidID, pg.Message)
+		return fmt.Errorf("%w: %s", errInvalidID, pg.Message)
 	}
 
 	where := operators.Equal("t."+column, id)

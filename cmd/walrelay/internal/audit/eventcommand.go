@@ -14,17 +14,17 @@ import (
 )
 
 // auditEvent answers walrelay audit --event-id.
-func auditEvent(ctx context.Context, out io.Writer, o EventOptions, cfg config.Config, asJSON bool) error {
+func auditEvent(ctx context.Context, out io.Writer, o eventOptions, cfg config.Config, asJSON bool) error {
 	o.BlockKeys = cfg.Relay.PoisonScope == relay.KeyScope
 	for _, id := range shard.All(cfg.Relay.Shards) {
 		o.Slots = append(o.Slots, slot.NewShardNames(cfg.Replication.Slot, cfg.Replication.Publication, id))
 	}
 
-	event, err := Find(ctx, o)
+	event, err := findEvent(ctx, o)
 	switch {
 	case ctx.Err() != nil:
 		return errAuditInterrupted
-	case errors.Is(err, ErrInvalidID):
+	case errors.Is(err, errInvalidID):
 		return &cli.UsageError{Err: err}
 	case err != nil:
 		return err

@@ -34,7 +34,7 @@ func auditFleet(cmd *cobra.Command, o Options, output auditOutput) error {
 		defer func() { interrupted = ctx.Err() != nil }()
 
 		// Without Kafka, each table would wait for its own timeout.
-		if err := Ping(ctx, all.Template.Config.Kafka, log); err != nil {
+		if err := pingKafka(ctx, all.Template.Config.Kafka, log); err != nil {
 			return err
 		}
 

@@ -79,8 +79,8 @@ func (p *pass) readKafka(ctx context.Context) error {
 	return p.records.finish()
 }
 
-// Ping returns an error unless some broker answers.
-func Ping(ctx context.Context, kafka sink.Config, log *slog.Logger) error {
+// pingKafka returns an error unless some broker answers.
+func pingKafka(ctx context.Context, kafka sink.Config, log *slog.Logger) error {
 	client, err := newClient(kafka, log)
 	if err != nil {
 		return err

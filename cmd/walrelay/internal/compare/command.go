@@ -33,7 +33,7 @@ type compareFlags struct {
 func Command() *cobra.Command {
 	var f compareFlags
 	var names []string
-	for _, m := range All() {
+	for _, m := range allModes() {
 		names = append(names, m.Name)
 	}
 
@@ -148,7 +148,7 @@ func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err e
 	f.Relay = []string{self, tracedName}
 	f.Modes = f.modes
 
-	report, err := Run(ctx, f.Options)
+	report, err := runModes(ctx, f.Options)
 	f.Status("")
 	if err != nil {
 		if ctx.Err() != nil {
@@ -248,7 +248,7 @@ func TracedCommand(version string) *cobra.Command {
 				return errors.New(tracedName + " is run by walrelay compare")
 			}
 
-			trace := NewTraceWriter(pipe)
+			trace := newTraceWriter(pipe)
 			done := make(chan struct{})
 			written := make(chan error, 1)
 			go func() { written <- trace.Run(done) }()

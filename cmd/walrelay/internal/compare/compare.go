@@ -57,8 +57,8 @@ type Mode struct {
 	slot   bool     // needs a slot and a publication
 }
 
-// All returns the modes. The report compares the first with the others.
-func All() []Mode {
+// allModes returns the modes. The report compares the first with the others.
+func allModes() []Mode {
 	return []Mode{
 		{Name: "wal", what: "the write-ahead log, by logical replication", env: []string{"RELAY_MODE=wal"}, slot: true},
 		{Name: "polling+notify", what: "the table, woken by NOTIFY", env: []string{"RELAY_MODE=polling", "POLLING_NOTIFY=on"}, notify: true},
@@ -68,19 +68,19 @@ func All() []Mode {
 
 // modeIndex returns a mode's position in allModes. It also selects the mode's colour, which is the same in every chart and report.
 func modeIndex(mode string) int {
-	return slices.IndexFunc(All(), func(m Mode) bool { return m.Name == mode })
+	return slices.IndexFunc(allModes(), func(m Mode) bool { return m.Name == mode })
 }
 
 // selected returns the named modes in that order, each once.
 func selected(names []string) []Mode {
-	modes := slices.DeleteFunc(All(), func(m Mode) bool { return !slices.Contains(names, m.Name) })
+	modes := slices.DeleteFunc(allModes(), func(m Mode) bool { return !slices.Contains(names, m.Name) })
 	slices.SortFunc(modes, func(a, b Mode) int { return slices.Index(names, a.Name) - slices.Index(names, b.Name) })
 	return modes
 }
 
-// Run measures the modes in sequence. A mode that the server or role does not support is skipped
+// runModes measures the modes in sequence. A mode that the server or role does not support is skipped
 // and listed in the report. runModes drops everything it created, even if ctx is canceled.
-func Run(ctx context.Context, o Options) (*Report, error) {
+func runModes(ctx context.Context, o Options) (*Report, error) {
 	conn, err := postgres.ConnectURL(ctx, o.Database)
 	if err != nil {
 		return nil, fmt.Errorf("connect to PostgreSQL: %w", err)

@@ -18,7 +18,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // All trace entries reach the reader, including those written just before shutdown.
 func TestTrace(t *testing.T) {
 	r, w := io.Pipe()
-	trace := NewTraceWriter(w)
+	trace := newTraceWriter(w)
 	done := make(chan struct{})
 	j := newJournal()
 	ids := []outbox.EventID{{1}, {2}}

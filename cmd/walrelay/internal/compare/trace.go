@@ -20,9 +20,9 @@ const (
 	stampSize          = 1 + 16 + 8
 )
 
-// TraceWriter sends a relay's event timestamps to the compare process. It buffers them so that the
+// traceWriter sends a relay's event timestamps to the compare process. It buffers them so that the
 // relay does not write to the pipe for each event.
-type TraceWriter struct {
+type traceWriter struct {
 	mu  sync.Mutex
 	buf *bufio.Writer
 }
@@ -30,13 +30,13 @@ type TraceWriter struct {
 // flushInterval is how often the trace is flushed.
 const flushInterval = 50 * time.Millisecond
 
-// NewTraceWriter writes to w.
-func NewTraceWriter(w io.Writer) *TraceWriter {
-	return &TraceWriter{buf: bufio.NewWriterSize(w, 256<<10)}
+// newTraceWriter writes to w.
+func newTraceWriter(w io.Writer) *traceWriter {
+	return &traceWriter{buf: bufio.NewWriterSize(w, 256<<10)}
 }
 
 // Run flushes the trace periodically, and a last time when done is closed.
-func (t *TraceWriter) Run(done <-chan struct{}) error {
+func (t *traceWriter) Run(done <-chan struct{}) error {
 	ticker := time.NewTicker(flushInterval)
 	defer ticker.Stop()
 
@@ -61,12 +61,12 @@ func (t *TraceWriter) Run(done <-chan struct{}) error {
 }
 
 // Received records that an event was passed to the Kafka client.
-func (t *TraceWriter) Received(id outbox.EventID) { t.stamp(stampReceived, id) }
+func (t *traceWriter) Received(id outbox.EventID) { t.stamp(stampReceived, id) }
 
 // Acked records that Kafka acknowledged an event.
-func (t *TraceWriter) Acked(id outbox.EventID) { t.stamp(stampAcked, id) }
+func (t *traceWriter) Acked(id outbox.EventID) { t.stamp(stampAcked, id) }
 
-func (t *TraceWriter) stamp(what byte, id outbox.EventID) {
+func (t *traceWriter) stamp(what byte, id outbox.EventID) {
 	var b [stampSize]byte
 	b[0] = what
 	copy(b[1:], id[:])

@@ -79,7 +79,8 @@ func checkConfig(stdout, stderr io.Writer) error {
 		if p.Name != "" {
 			label = "pipeline " + p.Name + ": "
 		}
-		if _, err := fmt.Fprintf(stdout, "ok: %s%s of %s to %s\n", label, cli.TablesOf(cfg), cfg.Database.Redacted(), strings.Join(cfg.Kafka.Brokers, ",")); err != nil {
+		brokers := strings.Join(cfg.Kafka.Brokers, ",")
+		if _, err := fmt.Fprintf(stdout, "ok: %s%s of %s to %s\n", label, cli.TablesOf(cfg), cfg.Database.Redacted(), brokers); err != nil {
 			return err
 		}
 		noteMisspeltPlaceholders(stderr, label, cfg.Router)

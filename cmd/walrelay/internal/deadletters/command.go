@@ -97,7 +97,7 @@ func (f *deadLetterFlags) list(ctx context.Context, admin *deadletter.Admin) (l 
 func (f *deadLetterFlags) printList(ctx context.Context, w io.Writer, admin *deadletter.Admin, l deadLetterList, program, pipeline string) error {
 	chunks := admin.Entries(ctx, l.deadLetters)
 	if !f.json {
-		return DeadLetters(w, program, chunks, l.summary, f.filter.Empty(), time.Now())
+		return printDeadLetters(w, program, chunks, l.summary, f.filter.Empty(), time.Now())
 	}
 
 	type line struct {
@@ -145,7 +145,7 @@ func newShowCommand() *cobra.Command {
 				}
 
 				for _, l := range deadLetters { // event ids need not be unique
-					if err := ShowDeadLetter(ctx, cmd.OutOrStdout(), cli.Program(ctx), admin, l, f.json); err != nil {
+					if err := showDeadLetter(ctx, cmd.OutOrStdout(), cli.Program(ctx), admin, l, f.json); err != nil {
 						return err
 					}
 				}

@@ -29,19 +29,19 @@ const (
 	oversizedPreview = 72   // characters that remain
 )
 
-// NoRowsMessage describes an empty result. all is true if no filter was given.
-func NoRowsMessage(all bool) string {
+// noRowsMessage describes an empty result. all is true if no filter was given.
+func noRowsMessage(all bool) string {
 	if all {
 		return "the dead-letter table is empty"
 	}
 	return "no dead-lettered row matches"
 }
 
-// DeadLetters prints one line per row. A poison row is followed by its full error, unless that
+// printDeadLetters prints one line per row. A poison row is followed by its full error, unless that
 // repeats the previous one.
-func DeadLetters(w io.Writer, program string, chunks iter.Seq2[[]deadletter.Entry, error], sum deadletter.Summary, all bool, now time.Time) error {
+func printDeadLetters(w io.Writer, program string, chunks iter.Seq2[[]deadletter.Entry, error], sum deadletter.Summary, all bool, now time.Time) error {
 	if sum.Rows == 0 || sum.Oldest == nil {
-		_, err := fmt.Fprintln(w, NoRowsMessage(all))
+		_, err := fmt.Fprintln(w, noRowsMessage(all))
 		return err
 	}
 
@@ -127,8 +127,8 @@ func (t *deadLetterTable) writeLine(text *strings.Builder, cells deadLetterCells
 	fmt.Fprintln(text, cells[len(t.widths)])
 }
 
-// ShowDeadLetter prints one row with all its columns.
-func ShowDeadLetter(ctx context.Context, w io.Writer, program string, admin *deadletter.Admin, l deadletter.Entry, asJSON bool) error {
+// showDeadLetter prints one row with all its columns.
+func showDeadLetter(ctx context.Context, w io.Writer, program string, admin *deadletter.Admin, l deadletter.Entry, asJSON bool) error {
 	fields, err := admin.Row(ctx, l.Sequence)
 	if err != nil {
 		return err
@@ -349,8 +349,8 @@ func suggestedEdit(table editedTable, l deadletter.Entry, fields []deadletter.Fi
 	return anyColumn, "'<the correct value>'"
 }
 
-// Groups prints what a request would cover. groups has the largest first.
-func Groups(w io.Writer, request string, groups []deadletter.Group, blocked int) error {
+// printGroups prints what a request would cover. groups has the largest first.
+func printGroups(w io.Writer, request string, groups []deadletter.Group, blocked int) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(table, "TO %s\tREASON\tTOPIC\n", strings.ToUpper(request))
 	listed := min(len(groups), maxResultLines)

@@ -64,7 +64,7 @@ func TestDeadLetterList(t *testing.T) {
 
 	sum := deadletter.Summary{Rows: 7, Keys: 2, Oldest: &deadLetteredAt}
 	expect(t, printed(t, func(w *strings.Builder) error {
-		return DeadLetters(w, "walrelay", chunks(nil, deadLetters[:2], deadLetters[2:]), sum, true, deadLetteredAt.Add(5*time.Hour))
+		return printDeadLetters(w, "walrelay", chunks(nil, deadLetters[:2], deadLetters[2:]), sum, true, deadLetteredAt.Add(5*time.Hour))
 	}),
 		`SINCE (UTC)       KEY               REASON  CODE  TOPIC               TRIES  EVENT ID
 2026-01-31 03:12  42                poison  -     shop.order.created  1      0190b5f0-3c1e-7a52-8f7e-000000000001
@@ -77,7 +77,7 @@ These are the first 3; --limit 0 lists all.
 Details: walrelay dead-letter show <event id>. After fixing the cause: walrelay dead-letter retry
 `)
 	expect(t, printed(t, func(w *strings.Builder) error {
-		return DeadLetters(w, "walrelay", nil, deadletter.Summary{}, false, deadLetteredAt)
+		return printDeadLetters(w, "walrelay", nil, deadletter.Summary{}, false, deadLetteredAt)
 	}), "no dead-lettered row matches\n")
 }
 
@@ -85,7 +85,7 @@ Details: walrelay dead-letter show <event id>. After fixing the cause: walrelay 
 func TestListShowsTheWholeError(t *testing.T) {
 	rows := []deadletter.Entry{newDeadLetter(1, "42", "", "t", strings.Repeat("long reason ", 30)+"create the topic")}
 	got := printed(t, func(w *strings.Builder) error {
-		return DeadLetters(w, "walrelay", chunks(rows), deadletter.Summary{Rows: 1, Oldest: &deadLetteredAt}, true, deadLetteredAt)
+		return printDeadLetters(w, "walrelay", chunks(rows), deadletter.Summary{Rows: 1, Oldest: &deadLetteredAt}, true, deadLetteredAt)
 	})
 	if !strings.Contains(got, "create the topic\n") {
 		t.Errorf("truncated:\n%s", got)
@@ -94,7 +94,7 @@ func TestListShowsTheWholeError(t *testing.T) {
 
 func TestDryRun(t *testing.T) {
 	groups := []deadletter.Group{{Reason: "poison", Topic: "t", Rows: 2}, {Reason: "behind", Rows: 1}, {Reason: "poison", Rows: 1}}
-	expect(t, printed(t, func(w *strings.Builder) error { return Groups(w, deadletter.Discard, groups, 1) }), `TO DISCARD  REASON  TOPIC
+	expect(t, printed(t, func(w *strings.Builder) error { return printGroups(w, deadletter.Discard, groups, 1) }), `TO DISCARD  REASON  TOPIC
 2           poison  t
 1           behind  -
 1           poison  -
@@ -112,7 +112,7 @@ func TestDryRunCountsTheSmallerGroupsByReason(t *testing.T) {
 	}
 	groups = append(groups, deadletter.Group{Reason: "behind", Topic: "smallest", Rows: 1})
 
-	lines := strings.SplitAfter(printed(t, func(w *strings.Builder) error { return Groups(w, deadletter.Discard, groups, 0) }), "\n")
+	lines := strings.SplitAfter(printed(t, func(w *strings.Builder) error { return printGroups(w, deadletter.Discard, groups, 0) }), "\n")
 	if len(lines) > 30 {
 		t.Fatalf("the preview has %d lines", len(lines))
 	}
@@ -127,7 +127,7 @@ Add --dry-run --json to list every topic.
 func TestRequestResultCountsUnblockedPoisonRows(t *testing.T) {
 	poison := newDeadLetter(1, "a", "", "", "no topic")
 	unblocked := slices.Repeat([]deadletter.Change{{Before: poison, After: &poison}}, 500)
-	r := RequestResult{Program: "walrelay", Request: deadletter.Discard, Selected: Rows{1, chunks[deadletter.Change]()}, Blocked: Rows{503, chunks(unblocked...)}}
+	r := requestResult{Program: "walrelay", Request: deadletter.Discard, Selected: rowChanges{1, chunks[deadletter.Change]()}, Blocked: rowChanges{503, chunks(unblocked...)}}
 
 	lines := strings.SplitAfter(printed(t, func(w *strings.Builder) error {
 		_, err := r.Print(w, false)
@@ -145,11 +145,11 @@ func TestRequestResult(t *testing.T) {
 	first := newDeadLetter(1, "a", "", "", "no topic")
 	second := newDeadLetter(2, "b", "", "", "too large")
 	third := newDeadLetter(3, "b", "it", "", "")
-	a := RequestResult{
+	a := requestResult{
 		Program:  "walrelay",
 		Request:  deadletter.Retry,
-		Selected: Rows{3, chunks([]deadletter.Change{{Before: first}, {Before: second, After: &second}, {Before: third, After: &third}}...)},
-		Blocked:  Rows{1, chunks[deadletter.Change]()},
+		Selected: rowChanges{3, chunks([]deadletter.Change{{Before: first}, {Before: second, After: &second}, {Before: third, After: &third}}...)},
+		Blocked:  rowChanges{1, chunks[deadletter.Change]()},
 	}
 
 	remaining := 0
@@ -172,7 +172,7 @@ held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
 		t.Error(err)
 	}
 
-	a.Selected = Rows{1, chunks(deadletter.Change{Before: third})}
+	a.Selected = rowChanges{1, chunks(deadletter.Change{Before: third})}
 	got := output(true)
 	if err := a.Err(remaining, nil); err != nil {
 		t.Error(err)

@@ -14,29 +14,29 @@ import (
 // maxResultLines limits how many rows or topics are listed individually.
 const maxResultLines = 20
 
-// RequestResult is the outcome of a retry or discard request.
-type RequestResult struct {
+// requestResult is the outcome of a retry or discard request.
+type requestResult struct {
 	Program string // the start of suggested commands
 	Request string
 	Paused  map[string]time.Time
 
-	Selected Rows // selected by the flags
-	Blocked  Rows // blocked by the selected rows
+	Selected rowChanges // selected by the flags
+	Blocked  rowChanges // blocked by the selected rows
 }
 
-// Rows is a set of dead letters that may be too large for memory.
-type Rows struct {
+// rowChanges is a set of dead letters that may be too large for memory.
+type rowChanges struct {
 	Count   int
 	Changes iter.Seq2[deadletter.Change, error] // of those that remain, except as ListsEveryRow says
 }
 
 // ListsEveryRow reports whether the output also needs the selected rows that have left the dead-letter table.
-func (r RequestResult) ListsEveryRow(asJSON bool) bool {
+func (r requestResult) ListsEveryRow(asJSON bool) bool {
 	return asJSON || r.Selected.Count <= maxResultLines
 }
 
 // success is the outcome of a row that has left the dead-letter table.
-func (r RequestResult) success() string {
+func (r requestResult) success() string {
 	if r.Request == deadletter.Discard {
 		return "discarded"
 	}
@@ -45,7 +45,7 @@ func (r RequestResult) success() string {
 
 // outcome returns published, discarded, held (still dead-lettered) or asked (request pending). The
 // last two come with a reason.
-func (r RequestResult) outcome(l *deadletter.Entry) (what, why string) {
+func (r requestResult) outcome(l *deadletter.Entry) (what, why string) {
 	if l == nil {
 		return r.success(), ""
 	}
@@ -66,7 +66,7 @@ func (r RequestResult) outcome(l *deadletter.Entry) (what, why string) {
 }
 
 // Print lists each row's outcome, and returns the number of selected rows that remain.
-func (r RequestResult) Print(w io.Writer, asJSON bool) (remaining int, err error) {
+func (r requestResult) Print(w io.Writer, asJSON bool) (remaining int, err error) {
 	type line struct {
 		deadletter.Entry
 		Outcome string `json:"outcome"`
@@ -102,7 +102,7 @@ func (r RequestResult) Print(w io.Writer, asJSON bool) (remaining int, err error
 }
 
 // printOmitted counts those of a list's rows that exceed maxResultLines.
-func (r RequestResult) printOmitted(w io.Writer, rows int) {
+func (r requestResult) printOmitted(w io.Writer, rows int) {
 	if rows > maxResultLines {
 		fmt.Fprintf(w, "… and %d more: %s dead-letter list\n", rows-maxResultLines, r.Program)
 	}
@@ -116,7 +116,7 @@ func printOutcome(w io.Writer, l deadletter.Entry, what, why string) {
 	fmt.Fprintln(w, text)
 }
 
-func (r RequestResult) printTotals(w io.Writer, resolved int) error {
+func (r requestResult) printTotals(w io.Writer, resolved int) error {
 	switch unblocked, err := r.printUnblocked(w); {
 	case err != nil:
 		return err
@@ -131,7 +131,7 @@ func (r RequestResult) printTotals(w io.Writer, resolved int) error {
 }
 
 // printUnblocked lists the rows that the request unblocked in vain, and returns the number of published ones.
-func (r RequestResult) printUnblocked(w io.Writer) (published int, err error) {
+func (r requestResult) printUnblocked(w io.Writer) (published int, err error) {
 	published = r.Blocked.Count
 	poison := 0
 	for c, err := range r.Blocked.Changes {
@@ -154,7 +154,7 @@ func (r RequestResult) printUnblocked(w io.Writer) (published int, err error) {
 }
 
 // PrintSubmitted is the output with --wait 0s, which describes the rows as they were before the request.
-func (r RequestResult) PrintSubmitted(w io.Writer, asJSON bool) error {
+func (r requestResult) PrintSubmitted(w io.Writer, asJSON bool) error {
 	if !asJSON {
 		_, err := fmt.Fprintf(w, "requested %s of %s: the leader applies it within seconds\n", r.Request, printer.Count(r.Selected.Count, "row"))
 		return err
@@ -174,7 +174,7 @@ func (r RequestResult) PrintSubmitted(w io.Writer, asJSON bool) error {
 }
 
 // Err returns waitErr if set, or an error if selected rows remain dead-lettered.
-func (r RequestResult) Err(remaining int, waitErr error) error {
+func (r requestResult) Err(remaining int, waitErr error) error {
 	if waitErr != nil {
 		return waitErr
 	}

@@ -44,10 +44,10 @@ func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
 		case f.dryRun && f.json:
 			return printer.JSON(out, selected.Groups())
 		case f.dryRun && selected.Len() > 0:
-			return Groups(out, request, selected.Groups(), blocked.Len())
+			return printGroups(out, request, selected.Groups(), blocked.Len())
 		case selected.Len() == 0:
 			if !f.json {
-				fmt.Fprintln(out, NoRowsMessage(f.filter.Empty()))
+				fmt.Fprintln(out, noRowsMessage(f.filter.Empty()))
 			}
 			return nil
 		case request == deadletter.Discard && !f.yes:
@@ -67,12 +67,12 @@ func (f *deadLetterFlags) request(ctx context.Context, out io.Writer, admin *dea
 		return err
 	}
 
-	result := RequestResult{
+	result := requestResult{
 		Program:  cli.Program(ctx),
 		Request:  request,
 		Paused:   pause.Topics,
-		Selected: Rows{Count: selected.Len(), Changes: admin.Remaining(ctx, selected.Numbers)},
-		Blocked:  Rows{Count: blocked.Len(), Changes: admin.Remaining(ctx, blocked)},
+		Selected: rowChanges{Count: selected.Len(), Changes: admin.Remaining(ctx, selected.Numbers)},
+		Blocked:  rowChanges{Count: blocked.Len(), Changes: admin.Remaining(ctx, blocked)},
 	}
 	if result.ListsEveryRow(f.json) {
 		result.Selected.Changes, err = admin.Watch(ctx, selected.Numbers)
@@ -121,7 +121,7 @@ func confirm(cmd *cobra.Command, selected deadletter.Selection, blocked int) err
 		return unconfirmed
 	}
 
-	if err := Groups(cmd.ErrOrStderr(), deadletter.Discard, selected.Groups(), blocked); err != nil {
+	if err := printGroups(cmd.ErrOrStderr(), deadletter.Discard, selected.Groups(), blocked); err != nil {
 		return err
 	}
 

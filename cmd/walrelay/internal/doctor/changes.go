@@ -14,8 +14,8 @@ import (
 	"walrelay/relay"
 )
 
-// PausedCheck names the warning of a relay that would start, but publish nothing.
-const PausedCheck = "paused"
+// pausedCheck names the warning of a relay that would start, but publish nothing.
+const pausedCheck = "paused"
 
 // checkLastSettings fails if the relay would refuse to succeed the last leader.
 func (d *database) checkLastSettings(ctx context.Context) {
@@ -62,7 +62,7 @@ func (d *database) checkService(ctx context.Context) {
 func (d *database) checkPause(ctx context.Context) {
 	p, err := state.For(&d.outbox).ReadPause(ctx, d.conn)
 	if err == nil && !p.Since.IsZero() { // checkSupportTables reports an unusable walrelay_state
-		d.warn(PausedCheck, "publishing has been paused since "+p.Since.UTC().Format(time.RFC3339), shell("walrelay resume"))
+		d.warn(pausedCheck, "publishing has been paused since "+p.Since.UTC().Format(time.RFC3339), shell("walrelay resume"))
 	}
 }
 

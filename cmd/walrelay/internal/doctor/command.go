@@ -36,8 +36,8 @@ outbox fire. The exit code is 1 if any check fails.`,
 			fs := &findingsPrinter{Out: out}
 			findings := []Finding{}
 			checklist := []Finding{}
-			running := Observe(cmd.Context(), func() []Running { return fetchRunning(cmd.Context()) })
-			passed := RunAll(cmd.Context(), os.Environ(), cli.SelectedPipeline(cmd.Context()), running, func(f Finding) {
+			running := observe(cmd.Context(), func() []Running { return fetchRunning(cmd.Context()) })
+			passed := runAll(cmd.Context(), os.Environ(), cli.SelectedPipeline(cmd.Context()), running, func(f Finding) {
 				switch {
 				case f.Status == ToDo:
 					checklist = append(checklist, f)
@@ -51,7 +51,7 @@ outbox fire. The exit code is 1 if any check fails.`,
 			})
 
 			if asJSON {
-				return errors.Join(FindingsJSON(out, passed, findings, checklist), cli.ExitStatus(passed))
+				return errors.Join(printJSON(out, passed, findings, checklist), cli.ExitStatus(passed))
 			}
 
 			fs.PrintGrouped(findings)

@@ -73,8 +73,8 @@ func shell(format string, args ...any) Step { return Step{Shell, fmt.Sprintf(for
 func set(format string, args ...any) Step   { return Step{Set, fmt.Sprintf(format, args...)} }
 func do(format string, args ...any) Step    { return Step{Do, fmt.Sprintf(format, args...)} }
 
-// Options configures runChecks.
-type Options struct {
+// checkOptions configures runChecks.
+type checkOptions struct {
 	Config   config.Config   // from config.Load, even if it failed
 	Problems config.Problems // the errors from config.Load
 	Warnings []string
@@ -82,18 +82,18 @@ type Options struct {
 
 	alone     bool              // the process runs no other relay, so checkCapacity does not follow
 	pipeline  string            // empty for a single relay
-	running   []Running         // the result of Observe
+	running   []Running         // the result of observe
 	pipelines []config.Pipeline // all that the settings define; nil for a single relay
 }
 
 // Run runs all checks and reports whether none failed.
-func Run(ctx context.Context, o Options) bool {
+func Run(ctx context.Context, o checkOptions) bool {
 	s := new(shared)
 	defer s.close()
 	return s.run(ctx, o)
 }
 
-func (s *shared) run(ctx context.Context, o Options) bool {
+func (s *shared) run(ctx context.Context, o checkOptions) bool {
 	c := &checker{cfg: o.Config, found: o.Found, part: Settings, shared: s, alone: o.alone, pipelines: o.pipelines}
 	blocked := c.settings(ctx, o)
 	if len(o.Problems) == 0 {
@@ -120,16 +120,16 @@ func (s *shared) run(ctx context.Context, o Options) bool {
 	return !c.failed
 }
 
-// checker holds the state of one Run.
+// checker holds the state of one runChecks.
 type checker struct {
 	cfg    config.Config
 	found  func(Finding)
 	part   Part
 	failed bool
-	alone  bool // see Options
+	alone  bool // see checkOptions
 	shared *shared
 
-	pipelines []config.Pipeline // see Options
+	pipelines []config.Pipeline // see checkOptions
 
 	tableUsable bool // the outbox has the required columns, and the role its privileges
 	newShards   bool // no shard has had a leader; history does not tell, because walrelay reshard also sets it

@@ -30,9 +30,9 @@ type Group struct {
 // Groupable reports whether f concerns one of several tables of OUTBOX_TABLES.
 func (f Finding) Groupable() bool { return f.set != nil && f.Pipeline != "" }
 
-// GroupFindings merges equal findings of the tables of OUTBOX_TABLES. The other findings come first, in
+// groupFindings merges equal findings of the tables of OUTBOX_TABLES. The other findings come first, in
 // their order.
-func GroupFindings(findings []Finding) (groups []Group) {
+func groupFindings(findings []Finding) (groups []Group) {
 	type key struct {
 		set  *tableSet
 		kind string

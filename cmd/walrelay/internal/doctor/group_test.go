@@ -26,7 +26,7 @@ func TestGroupFindings(t *testing.T) {
 	}
 
 	var got []string
-	for _, g := range GroupFindings(findings) {
+	for _, g := range groupFindings(findings) {
 		got = append(got, fmt.Sprint(g.Pipelines, " ", g.Fix[0].Text))
 	}
 

@@ -23,7 +23,7 @@ import (
 func (c *checker) reportIgnoredRows(running Running, prefix string) {
 	for _, todo := range running.ToDo {
 		if strings.HasPrefix(todo.Text, monitor.RowsIgnored) {
-			c.warn(PublishingCheck, prefix+todo.Text, do("%s", todo.Command))
+			c.warn(publishingCheck, prefix+todo.Text, do("%s", todo.Command))
 		}
 	}
 }

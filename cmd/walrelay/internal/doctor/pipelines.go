@@ -21,12 +21,12 @@ import (
 	"walrelay/runner/supervisor"
 )
 
-// RunAll calls Run for a single relay, or for each selected pipeline and discovered table. It then
-// checks that they can run together. running is the result of Observe.
-func RunAll(ctx context.Context, environ []string, selection string, running []Running, found func(Finding)) bool {
+// runAll calls runChecks for a single relay, or for each selected pipeline and discovered table. It then
+// checks that they can run together. running is the result of observe.
+func runAll(ctx context.Context, environ []string, selection string, running []Running, found func(Finding)) bool {
 	all, warnings, err := config.LoadAll(environ)
 	if config.Single(all) || err != nil && len(all) == 1 && !all[0].Discovers() {
-		o := Options{Config: all[0].Config, Warnings: warnings, Found: found, alone: true, running: running}
+		o := checkOptions{Config: all[0].Config, Warnings: warnings, Found: found, alone: true, running: running}
 		errors.As(err, &o.Problems)
 		return Run(ctx, o)
 	}
@@ -53,7 +53,7 @@ func RunAll(ctx context.Context, environ []string, selection string, running []R
 		if configured.Discovers() {
 			checkTables(ctx, configured.Name, own, running, report)
 		} else if len(own) > 0 {
-			Run(ctx, Options{Config: configured.Config, Found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, running: running,
+			Run(ctx, checkOptions{Config: configured.Config, Found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, running: running,
 				pipelines: all})
 		}
 	}
@@ -90,7 +90,8 @@ func (c *checker) checkDiscovery(r supervisor.Resolved) {
 	}
 
 	for _, p := range r.Missing {
-		c.warn("tables", fmt.Sprintf("table %s does not exist, although its schema matches", p.Config.Outbox.Table), shell("%s migrate up", supervisor.Program(p.Name)))
+		c.warn("tables", fmt.Sprintf("table %s does not exist, although its schema matches", p.Config.Outbox.Table),
+			shell("%s migrate up", supervisor.Program(p.Name)))
 	}
 
 	if len(r.Pipelines) == 0 {

@@ -43,7 +43,7 @@ func (fs *findingsPrinter) Print(f Finding) {
 
 // PrintGrouped writes findings, with those that several tables share only once.
 func (fs *findingsPrinter) PrintGrouped(findings []Finding) {
-	for _, g := range GroupFindings(findings) {
+	for _, g := range groupFindings(findings) {
 		if g.Pipelines == nil {
 			fs.Print(g.Finding)
 			continue
@@ -81,8 +81,8 @@ func (fs *findingsPrinter) print(title string, f Finding) {
 	}
 
 	fs.counts[f.Status]++
-	fs.paused = fs.paused || f.Check == PausedCheck
-	fs.stalled = fs.stalled || (f.Check == PublishingCheck && f.Status == Warn)
+	fs.paused = fs.paused || f.Check == pausedCheck
+	fs.stalled = fs.stalled || (f.Check == publishingCheck && f.Status == Warn)
 
 	if title != fs.title {
 		if fs.title != "" {
@@ -129,7 +129,7 @@ func (fs *findingsPrinter) Summary() (err error) {
 	case failed > 0:
 		_, err = fmt.Fprintf(fs.Out, "%s. Start with the first failure, which may cause the others.\n", tally(failed, warned))
 	case fs.stalled:
-		_, err = fmt.Fprintf(fs.Out, "%s. Publishing is delayed or has stopped: see the check %q.\n", tally(failed, warned), PublishingCheck)
+		_, err = fmt.Fprintf(fs.Out, "%s. Publishing is delayed or has stopped: see the check %q.\n", tally(failed, warned), publishingCheck)
 	case fs.counts[Skip] > 0:
 		_, err = fmt.Fprintf(fs.Out, "No failures, %s, %s skipped.\n", printer.Count(warned, "warning"), printer.Count(fs.counts[Skip], "check"))
 	case fs.paused:
@@ -159,8 +159,8 @@ func tally(failed, warned int) string {
 	return strings.Join(parts, ", ")
 }
 
-// FindingsJSON writes the JSON report.
-func FindingsJSON(w io.Writer, passed bool, all, checklist []Finding) error {
+// printJSON writes the JSON report.
+func printJSON(w io.Writer, passed bool, all, checklist []Finding) error {
 	return printer.IndentedJSON(w, struct {
 		Passed    bool      `json:"well"`
 		Findings  []Finding `json:"findings"`

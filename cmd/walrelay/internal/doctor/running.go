@@ -26,9 +26,9 @@ type Running struct {
 	stoppedBy string // the error that currently stops it
 }
 
-// Observe returns the relays that fetch reports. A relay keeps its last error after it has recovered, and one that fails
+// observe returns the relays that fetch reports. A relay keeps its last error after it has recovered, and one that fails
 // repeatedly is ready between its failures. After a recent error, a second status tells the two apart.
-func Observe(ctx context.Context, fetch func() []Running) []Running {
+func observe(ctx context.Context, fetch func() []Running) []Running {
 	relays := fetch()
 	earlier := make(map[[2]string]*relay.Status)
 	if slices.ContainsFunc(relays, func(r Running) bool { return hasRecentError(r.Status) || r.Phase == "failed" }) {

@@ -14,7 +14,7 @@ import (
 
 // settings checks the environment and the HTTP address. It returns the parts that cannot be
 // checked: an invalid setting for one server does not block the checks of the other.
-func (c *checker) settings(ctx context.Context, o Options) (blocked map[Part]bool) {
+func (c *checker) settings(ctx context.Context, o checkOptions) (blocked map[Part]bool) {
 	blocked = make(map[Part]bool)
 	for _, err := range o.Problems {
 		name := err.Error()

@@ -64,7 +64,7 @@ func checkTables(ctx context.Context, template string, tables []config.Pipeline,
 
 	set := &tableSet{template: template, size: len(tables)}
 	fleet.Each(ctx, tables, func(p config.Pipeline) (findings []Finding, _ error) {
-		s.run(ctx, Options{Config: p.Config, Found: func(f Finding) { findings = append(findings, f) }, pipeline: p.Name, running: running})
+		s.run(ctx, checkOptions{Config: p.Config, Found: func(f Finding) { findings = append(findings, f) }, pipeline: p.Name, running: running})
 		return findings, nil
 	}, func(p config.Pipeline, findings []Finding, err error) {
 		if err != nil {

@@ -78,7 +78,7 @@ func runImport(cmd *cobra.Command, path, workerPath string) error {
 		defer conn.Close(ctx)
 	}
 
-	result, err := Import(ctx, file, worker, conn)
+	result, err := translateFile(ctx, file, worker, conn)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func runImport(cmd *cobra.Command, path, workerPath string) error {
 
 func parseImport(cmd *cobra.Command, path string) (*File, error) {
 	if path == "-" {
-		return Parse("standard input", cmd.InOrStdin())
+		return parseConfig("standard input", cmd.InOrStdin())
 	}
 
 	f, err := os.Open(path)
@@ -106,5 +106,5 @@ func parseImport(cmd *cobra.Command, path string) (*File, error) {
 	}
 	defer f.Close()
 
-	return Parse(path, f)
+	return parseConfig(path, f)
 }

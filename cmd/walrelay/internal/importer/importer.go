@@ -42,9 +42,9 @@ type translation struct {
 	common    settings     // for all tables of the connector
 }
 
-// Import translates the connectors of file. worker and conn may be nil. conn is only read, and is
-// the only connection that Import uses.
-func Import(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, error) {
+// translateFile translates the connectors of file. worker and conn may be nil. conn is only read, and is
+// the only connection that translateFile uses.
+func translateFile(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, error) {
 	if len(file.connectors) == 0 && len(file.skipped) > 0 {
 		return nil, fmt.Errorf("%s lists no PostgreSQL connector with the outbox event router", file.name)
 	}

@@ -24,16 +24,16 @@ var (
 
 func imported(t *testing.T, text, workerText string) *Result {
 	t.Helper()
-	file, err := Parse("input", strings.NewReader(text))
+	file, err := parseConfig("input", strings.NewReader(text))
 	var worker *File
 	if err == nil && workerText != "" {
-		worker, err = Parse("worker", strings.NewReader(workerText))
+		worker, err = parseConfig("worker", strings.NewReader(workerText))
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	r, err := Import(t.Context(), file, worker, nil)
+	r, err := translateFile(t.Context(), file, worker, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func TestMalformedFiles(t *testing.T) {
 		strings.Repeat("[", maxFileSize):             "objects and arrays",
 		strings.Repeat("#", maxFileSize+1):           "larger than 1 MiB",
 	} {
-		_, err := Parse("input", strings.NewReader(text))
+		_, err := parseConfig("input", strings.NewReader(text))
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), secret) {
 			t.Errorf("%.40q: error %v, want %q", text, err, want)
 		}

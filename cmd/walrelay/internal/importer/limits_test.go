@@ -35,7 +35,7 @@ func TestLimits(t *testing.T) {
 		"excluded tables": {text: connector + "table.exclude.list=" + numbered("public.t%d,", 2000)},
 		"other resources": {text: "---\n" + class + strings.Repeat("---\nkind: Secret\ndata:\n"+numbered("  k%d: v\n", 100), 100)},
 	} {
-		_, err := Parse("input", strings.NewReader(c.text))
+		_, err := parseConfig("input", strings.NewReader(c.text))
 		if (err == nil) != (c.want == "") || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: error %v, want %q", name, err, c.want)
 		}

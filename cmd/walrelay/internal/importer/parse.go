@@ -48,10 +48,10 @@ var errTerraform = errors.New(`this is Terraform, which is not evaluated: import
 or, for MSK Connect,
   aws kafkaconnect describe-connector --connector-arn ARN | walrelay import debezium -`)
 
-// Parse reads the configuration of connectors, a worker or Debezium Server, in any form that
+// parseConfig reads the configuration of connectors, a worker or Debezium Server, in any form that
 // docs/migrate/from-debezium.md lists. It executes nothing and opens no other file. Its errors never quote
 // the input, which may contain secrets.
-func Parse(name string, r io.Reader) (*File, error) {
+func parseConfig(name string, r io.Reader) (*File, error) {
 	text, err := readText(r)
 	f := &File{name: name}
 	switch extension := strings.ToLower(filepath.Ext(name)); {

@@ -156,7 +156,7 @@ func TestIncompleteInputs(t *testing.T) {
 		{compose + "    env_file: more.env", "also reads a configuration file"},
 		{"docker run -e DEBEZIUM_SINK_TYPE=kafka -v $PWD/config:/debezium/config server", "also reads a configuration file"},
 	} {
-		_, err := Parse("input", strings.NewReader(c.text))
+		_, err := parseConfig("input", strings.NewReader(c.text))
 		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), secret) {
 			t.Errorf("%.60q: error %v, want %q", c.text, err, c.want)
 		}
@@ -170,11 +170,11 @@ func FuzzImport(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		file, err := Parse("input", strings.NewReader(text))
+		file, err := parseConfig("input", strings.NewReader(text))
 		if err != nil {
 			return
 		}
-		if r, err := Import(t.Context(), file, nil, nil); err == nil && r.Identical() == strings.HasPrefix(r.Env(), "# INCOMPLETE") {
+		if r, err := translateFile(t.Context(), file, nil, nil); err == nil && r.Identical() == strings.HasPrefix(r.Env(), "# INCOMPLETE") {
 			t.Errorf("the settings contradict the report:\n%s%s", r.Env(), r.Report())
 		}
 	})

@@ -82,7 +82,7 @@ func (p *inspectPrinter) inspect(ctx context.Context, table string) (err error) 
 		}
 	}
 
-	r, err := Table(ctx, conn, table, os.Environ())
+	r, err := inspectTable(ctx, conn, table, os.Environ())
 	if err != nil {
 		return err
 	}
@@ -95,12 +95,12 @@ func (p *inspectPrinter) inspect(ctx context.Context, table string) (err error) 
 
 // choose lists the candidate tables. If one is the likeliest, it returns that name.
 func (p *inspectPrinter) choose(ctx context.Context, conn *pgx.Conn) (string, error) {
-	all, err := Candidates(ctx, conn, os.Environ())
+	all, err := findCandidates(ctx, conn, os.Environ())
 	if err != nil {
 		return "", err
 	}
 
-	names := Likeliest(all)
+	names := likeliest(all)
 	switch {
 	case p.json: // always a list, so that scripts get one format
 		return "", printer.IndentedJSON(p.out, append([]Candidate{}, all...))
@@ -144,7 +144,7 @@ func (p *inspectPrinter) report(r *Report) error {
 			return fmt.Errorf("OUTBOX_TABLE cannot express this table name: %w", err)
 		}
 
-		lines, err := Env(r.Settings)
+		lines, err := envFile(r.Settings)
 		if err != nil {
 			return err
 		}
@@ -154,7 +154,7 @@ func (p *inspectPrinter) report(r *Report) error {
 
 		var advice strings.Builder
 		printAdvice(&advice, r)
-		advice.WriteString(NextSteps)
+		advice.WriteString(nextStepsText)
 
 		// Print the advice as comments, so that the environment file stays valid if 2>&1 adds it.
 		for line := range strings.Lines(advice.String()) {

@@ -9,9 +9,9 @@ import (
 	"walrelay/internal/plain"
 )
 
-// Env formats the settings that need no decision as an environment file. It refuses a value that a
+// envFile formats the settings that need no decision as an environment file. It refuses a value that a
 // shell, Docker's --env-file and systemd's EnvironmentFile would not all deliver unchanged.
-func Env(settings []guess.Setting) (string, error) {
+func envFile(settings []guess.Setting) (string, error) {
 	var lines strings.Builder
 	for _, s := range settings {
 		if s.Question != "" {

@@ -28,9 +28,9 @@ type Candidate struct {
 	shortPayload bool
 }
 
-// Candidates lists the tables that look like an outbox, publishable ones first. Of the
+// findCandidates lists the tables that look like an outbox, publishable ones first. Of the
 // settings in environ, it uses only the one that can make a table publishable.
-func Candidates(ctx context.Context, conn *pgx.Conn, environ []string) ([]Candidate, error) {
+func findCandidates(ctx context.Context, conn *pgx.Conn, environ []string) ([]Candidate, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -68,8 +68,8 @@ func Candidates(ctx context.Context, conn *pgx.Conn, environ []string) ([]Candid
 	return all, nil
 }
 
-// Likeliest returns the names of the publishable tables. Those whose payload is a short varchar count only if there is no other.
-func Likeliest(all []Candidate) []string {
+// likeliest returns the names of the publishable tables. Those whose payload is a short varchar count only if there is no other.
+func likeliest(all []Candidate) []string {
 	var usual, short []string
 	for _, c := range all {
 		switch {
@@ -95,8 +95,8 @@ func shape(t guess.Table) string {
 	return all.String()
 }
 
-// SameColumns returns the groups of two or more publishable tables with identical columns.
-func SameColumns(all []Candidate) (groups [][]Candidate) {
+// sameColumns returns the groups of two or more publishable tables with identical columns.
+func sameColumns(all []Candidate) (groups [][]Candidate) {
 	for _, c := range all {
 		at := slices.IndexFunc(groups, func(g []Candidate) bool { return g[0].columns == c.columns })
 		switch {
@@ -140,8 +140,8 @@ ORDER BY n.nspname <> 'public', 1, 2`, strings.ReplaceAll(input, `"`, ""))
 	return outbox.Table{}, fmt.Errorf("table name %q is ambiguous: specify one of %s", input, table.FormatNames(found))
 }
 
-// Table analyses the named table and counts its rows by state. Settings in environ override the guesses.
-func Table(ctx context.Context, conn *pgx.Conn, input string, environ []string) (*Report, error) {
+// inspectTable analyses the named table and counts its rows by state. Settings in environ override the guesses.
+func inspectTable(ctx context.Context, conn *pgx.Conn, input string, environ []string) (*Report, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 

@@ -13,7 +13,7 @@ func TestIDsOfAnUnsupportedType(t *testing.T) {
 	conn := db.Connect(t)
 	inspect := func(settings ...string) *Report {
 		t.Helper()
-		r, err := Table(t.Context(), conn, "outbox", nil)
+		r, err := inspectTable(t.Context(), conn, "outbox", nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -25,12 +25,12 @@ func TestNamesThatNeedQuoting(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
 	db.Exec(t, awkward)
 	for _, input := range []string{"Order Events", "order events", "Shop.Order Events", `"Shop"."Order Events"`} {
-		r, err := Table(t.Context(), db.Connect(t), input, nil)
+		r, err := inspectTable(t.Context(), db.Connect(t), input, nil)
 		if err != nil {
 			t.Fatalf("%s: %v", input, err)
 		}
 
-		lines, err := Env(r.Settings)
+		lines, err := envFile(r.Settings)
 		want := `OUTBOX_TABLE='Shop.Order Events'
 OUTBOX_COLUMN_ID=order
 OUTBOX_COLUMN_EVENT_ID=-
@@ -54,7 +54,7 @@ OUTBOX_PUBLISHED=Status=SENT
 		}
 	}
 
-	if _, err := Table(t.Context(), db.Connect(t), "nowhere", nil); err == nil || !strings.Contains(err.Error(), `"nowhere"`) {
+	if _, err := inspectTable(t.Context(), db.Connect(t), "nowhere", nil); err == nil || !strings.Contains(err.Error(), `"nowhere"`) {
 		t.Errorf("missing table: error %v", err)
 	}
 }
@@ -70,7 +70,7 @@ func TestCandidates(t *testing.T) {
 		CREATE TABLE mail_outbox (id bigint PRIMARY KEY, letter_type text, letter_id bigint);
 		CREATE TABLE measures (id bigint, payload jsonb, at date) PARTITION BY RANGE (at); CREATE TABLE measures_outbox PARTITION OF measures DEFAULT`)
 
-	all, err := Candidates(t.Context(), db.Connect(t), nil)
+	all, err := findCandidates(t.Context(), db.Connect(t), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestCandidates(t *testing.T) {
 	if want := []string{"public.mail_outbox"}; !slices.Equal(refused, want) {
 		t.Errorf("%v are refused, want %v", refused, want)
 	}
-	if groups := SameColumns(all); len(groups) != 1 || len(groups[0]) != 2 {
+	if groups := sameColumns(all); len(groups) != 1 || len(groups[0]) != 2 {
 		t.Errorf("equal tables: %v, want a.outbox and b.outbox", groups)
 	}
 }
@@ -104,7 +104,7 @@ func TestPreview(t *testing.T) {
 		`('no topic', '', false), ('small', 'it', false), ('fourth', '', false)`)
 
 	conn := db.Connect(t)
-	r, err := Table(t.Context(), conn, "outbox", nil)
+	r, err := inspectTable(t.Context(), conn, "outbox", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,7 +131,7 @@ func TestPreview(t *testing.T) {
 // The error names the setting whose value is not portable.
 func TestEnvRejectsUnportableValues(t *testing.T) {
 	for value, want := range map[string]string{`status=App\Sent`: "backslash", "status=a\rb": `a\rb`, "name ": "space", `"x`: "quote"} {
-		lines, err := Env([]guess.Setting{{Name: "OUTBOX_PENDING", Value: value}})
+		lines, err := envFile([]guess.Setting{{Name: "OUTBOX_PENDING", Value: value}})
 		if lines != "" || err == nil || !strings.Contains(err.Error(), "OUTBOX_PENDING") || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %q, error %v; want one of %s", value, lines, err, want)
 		}

@@ -12,7 +12,7 @@ import (
 	"walrelay/postgres"
 )
 
-const NextSteps = `
+const nextStepsText = `
 NEXT STEPS (with these settings and KAFKA_BROKERS in the environment)
 walrelay migrate up     # as the table's owner: publication and relay tables
 walrelay migrate role   # prints the grants for the relay's role
@@ -42,7 +42,7 @@ func printCandidates(w io.Writer, all []Candidate) {
 	printer.PrintColumns(w, lines, 36)
 	fmt.Fprintln(w)
 
-	for _, group := range SameColumns(all) {
+	for _, group := range sameColumns(all) {
 		var names []string
 		for _, c := range group {
 			names = append(names, c.Name)
@@ -51,12 +51,12 @@ func printCandidates(w io.Writer, all []Candidate) {
 			fmt.Sprintf("%s have the same columns. Run one relay per table, or list them as pipelines in RELAY_PIPELINES.", strings.Join(names, ", ")))
 	}
 
-	if names := Likeliest(all); len(names) > 1 {
+	if names := likeliest(all); len(names) > 1 {
 		fmt.Fprintf(w, "For details: walrelay inspect %s\n", printer.ShellWord(names[0]))
 	}
 }
 
-// printInspection prints the full text report. listed omits the title, if Candidates has shown it.
+// printInspection prints the full text report. listed omits the title, if the list of candidates has shown it.
 func printInspection(w io.Writer, r *Report, listed bool) {
 	title := r.Name
 	if r.Library != "" {
@@ -84,7 +84,7 @@ func printInspection(w io.Writer, r *Report, listed bool) {
 	}
 
 	printQuestions(w, r.Settings)
-	fmt.Fprint(w, NextSteps)
+	fmt.Fprint(w, nextStepsText)
 }
 
 func printRows(w io.Writer, r *Report) {

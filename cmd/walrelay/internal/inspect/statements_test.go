@@ -55,7 +55,7 @@ func fixAll(t *testing.T, db *harness.Database) (executed []string) {
 	conn := db.Connect(t)
 	environ := []string{"DATABASE_URL=" + db.URL(), "RELAY_MODE=polling"}
 	for {
-		r, err := Table(t.Context(), conn, "outbox", nil)
+		r, err := inspectTable(t.Context(), conn, "outbox", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -83,7 +83,7 @@ func TestPreviewWithFieldsOfJSON(t *testing.T) {
 	db.Exec(t, `CREATE TABLE outbox (id bigserial PRIMARY KEY, destination text NOT NULL, headers text NOT NULL, payload bytea NOT NULL, sent_at timestamptz);
 		INSERT INTO outbox (destination, headers, payload) VALUES ('orders', '{"kafka_messageKey": "order-1", "eventType": "Placed"}', '{}')`)
 	conn := db.Connect(t)
-	r, err := Table(t.Context(), conn, "outbox", nil)
+	r, err := inspectTable(t.Context(), conn, "outbox", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -126,7 +126,8 @@ if RELAY_EXISTING_ROWS in its own environment would refuse the pending rows.`,
 // checkTopicPause rejects settings with which the relay cannot store the rows of a paused topic.
 func checkTopicPause(cfg config.Config, topics []string) error {
 	if len(topics) > 0 && cfg.Relay.OnPoison == relay.Halt {
-		return cli.Usagef("a relay with RELAY_ON_POISON=halt would halt at the first row of a paused topic: pause the whole relay, or set RELAY_ON_POISON=dead-letter")
+		return cli.Usagef("a relay with RELAY_ON_POISON=halt would halt at the first row of a paused topic: " +
+			"pause the whole relay, or set RELAY_ON_POISON=dead-letter")
 	}
 
 	if len(topics) > 0 && !cfg.Relay.UsesDeadLetters() {

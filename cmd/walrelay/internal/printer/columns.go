@@ -35,7 +35,7 @@ func PrintColumns(w io.Writer, lines [][]string, widths ...int) {
 			if i < len(widths) {
 				width = widths[i]
 			}
-			cells[i] = WrapLines(Escape(cell), width)
+			cells[i] = wrapLines(Escape(cell), width)
 			height = max(height, len(cells[i]))
 		}
 
@@ -64,7 +64,7 @@ func Paragraph(w io.Writer, prefix, text string) {
 		if isSQL {
 			lines = append(lines, Escape(part))
 		} else {
-			lines = append(lines, WrapLines(Escape(part), Screen-len(prefix))...)
+			lines = append(lines, wrapLines(Escape(part), Screen-len(prefix))...)
 		}
 	}
 
@@ -76,8 +76,8 @@ func Paragraph(w io.Writer, prefix, text string) {
 	}
 }
 
-// WrapLines collapses whitespace and wraps text at width.
-func WrapLines(text string, width int) (lines []string) {
+// wrapLines collapses whitespace and wraps text at width.
+func wrapLines(text string, width int) (lines []string) {
 	for text = strings.Join(strings.Fields(text), " "); text != "" || lines == nil; {
 		lines = append(lines, cutLine(&text, width))
 	}

@@ -64,15 +64,15 @@ func (l *Line) Set(text string, force bool) {
 }
 
 const (
-	SampleInterval = 200 * time.Millisecond
-	samplesPerLine = 10 * time.Second / SampleInterval // if the output is not a terminal
+	sampleInterval = 200 * time.Millisecond
+	samplesPerLine = 10 * time.Second / sampleInterval // if the output is not a terminal
 )
 
 // Follow shows the progress until ctx is done.
 func (l *Line) Follow(ctx context.Context, total int64, done func() int64) {
 	defer l.Clear()
 
-	tick := time.NewTicker(SampleInterval)
+	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
 
 	var m Meter
@@ -107,11 +107,11 @@ type sample struct {
 	done int64
 }
 
-// MaxSamples covers five seconds.
-const MaxSamples = int(5*time.Second/SampleInterval) + 1
+// maxSamples covers five seconds.
+const maxSamples = int(5*time.Second/sampleInterval) + 1
 
 func (m *Meter) sample(at time.Time, done int64) {
-	if len(m.samples) == MaxSamples {
+	if len(m.samples) == maxSamples {
 		m.samples = append(m.samples[:0], m.samples[1:]...)
 	}
 	m.samples = append(m.samples, sample{at, done})

@@ -14,14 +14,14 @@ func TestProgress(t *testing.T) {
 			done = int64(500 + 100*(i-50))
 		}
 		m.sample(at, done)
-		at = at.Add(SampleInterval)
+		at = at.Add(sampleInterval)
 	}
 
 	if text := m.describe(10_400); text != "5400 of 10400 events (51 %), 500/s, 10s left" {
 		t.Error(text)
 	}
 
-	for range MaxSamples {
+	for range maxSamples {
 		m.sample(at, 5400)
 	}
 	if text := m.describe(10_400); text != "5400 of 10400 events (51 %), waiting for kafka" {

@@ -179,7 +179,7 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 	}
 
 	memory.SetLimit(cfg.Relay.MemoryLimit)
-	r, err := New(f.options(cfg, log, line))
+	r, err := newReplay(f.options(cfg, log, line))
 	if err != nil {
 		return config.Problems{err}
 	}

@@ -23,7 +23,7 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 	return cli.WithFleet(cmd, nil, func(all *fleet.Fleet, line *progress.Line) error {
 		log := cli.NewLogger(all.Template.Config.Log, line)
 		open := func(p config.Pipeline) (*Replay, error) {
-			return New(f.options(p.Config, log.With("pipeline", p.Name), progress.NewLine(io.Discard, false)))
+			return newReplay(f.options(p.Config, log.With("pipeline", p.Name), progress.NewLine(io.Discard, false)))
 		}
 		if _, err := f.warnOfSettings(ctx, line, all.Tables[0].Config); err != nil { // the tables share their settings
 			return err

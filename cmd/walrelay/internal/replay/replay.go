@@ -79,8 +79,8 @@ const maxFaults = 10
 // resetOffsetsHint is the alternative if the table has no published rows.
 const resetOffsetsHint = "to reread events that Kafka retains, reset the consumer's offsets (kafka-consumer-groups.sh --reset-offsets)"
 
-// New validates the options. It opens no connection.
-func New(o Options) (*Replay, error) {
+// newReplay validates the options. It opens no connection.
+func newReplay(o Options) (*Replay, error) {
 	r := &Replay{o: o, limiter: newLimiter(o.Rate), retry: retryMin}
 	if o.Topic != "" && identity.Format(o.Router.Format) == identity.Debezium {
 		// Replay.route applies --topic by setting Event.Topic. This format ignores that field, so

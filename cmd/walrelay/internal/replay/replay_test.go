@@ -165,7 +165,7 @@ func TestInterruptBeforeTheCursorOpensIsAnError(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	r, err := New(Options{Settings: cfg.Setup(), Kafka: cfg.Kafka,
+	r, err := newReplay(Options{Settings: cfg.Setup(), Kafka: cfg.Kafka,
 		Log: slog.New(slog.DiscardHandler), Line: progress.NewLine(io.Discard, false), Filter: Filter{Rows: Rows{From: "a"}}})
 	if err != nil {
 		t.Fatal(err)
