@@ -17,6 +17,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/config"
 	"walrelay/internal/localdev"
 	"walrelay/runner"
@@ -25,7 +26,6 @@ import (
 
 type compareFlags struct {
 	demo       bool
-	modes      []string
 	html, json string
 	Options
 }
@@ -65,7 +65,7 @@ With --demo, the command starts its own temporary servers.`,
 	}
 
 	cmd.Flags().BoolVar(&f.demo, "demo", false, "use a temporary PostgreSQL and an embedded broker")
-	cmd.Flags().StringSliceVar(&f.modes, "modes", names, "modes to measure, in this order")
+	cmd.Flags().StringSliceVar(&f.Modes, "modes", names, "modes to measure, in this order")
 	cmd.Flags().IntVar(&f.Rate, "rate", 200, "events per second")
 	cmd.Flags().DurationVar(&f.For, "for", 20*time.Second, "length of each measurement")
 	cmd.Flags().IntVar(&f.Payload, "payload", 300, "approximate payload size in bytes")
@@ -76,14 +76,14 @@ With --demo, the command starts its own temporary servers.`,
 }
 
 func (f *compareFlags) check(names []string) error {
-	for _, m := range f.modes {
+	for _, m := range f.Modes {
 		if !slices.Contains(names, m) {
 			return fmt.Errorf("--modes: unknown mode %q: use %s", m, strings.Join(names, ", "))
 		}
 	}
 
 	switch {
-	case len(f.modes) == 0:
+	case len(f.Modes) == 0:
 		return fmt.Errorf("--modes: specify at least one of %s", strings.Join(names, ", "))
 	case f.Rate < 1 || f.Rate > 20_000:
 		return errors.New("--rate must be between 1 and 20000 events per second")
@@ -99,23 +99,11 @@ func (f *compareFlags) check(names []string) error {
 }
 
 func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err error) {
-	terminal := printer.WantsColor(stderr)
-	f.Logf = func(format string, args ...any) {
-		if terminal {
-			fmt.Fprint(stderr, "\r\x1b[K")
-		}
-		fmt.Fprintf(stderr, format+"\n", args...)
-	}
-
-	f.Status = func(text string) {
-		if terminal {
-			fmt.Fprint(stderr, "\r\x1b[K", text)
-		}
-	}
+	f.Line = progress.NewLine(stderr, printer.WantsColor(stderr))
 
 	environ := os.Environ()
 	if f.demo {
-		servers, err := startServers(ctx, f.Logf)
+		servers, err := startServers(ctx, f.logf)
 		if err != nil {
 			return err
 		}
@@ -146,10 +134,9 @@ func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err e
 
 	f.Kafka = append(connect, kgo.SeedBrokers(cfg.Kafka.Brokers...), kgo.ClientID(cfg.Kafka.ClientID))
 	f.Relay = []string{self, tracedName}
-	f.Modes = f.modes
 
 	report, err := runModes(ctx, f.Options)
-	f.Status("")
+	f.Line.Clear()
 	if err != nil {
 		if ctx.Err() != nil {
 			return errors.New("interrupted before the comparison finished")
@@ -177,7 +164,7 @@ func (f *compareFlags) write(r *Report, stdout io.Writer) error {
 	}
 
 	if f.html != "" {
-		f.Logf("report: %s", f.html)
+		f.logf("report: %s", f.html)
 	}
 
 	return errors.Join(errs...)

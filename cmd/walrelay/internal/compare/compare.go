@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/internal/localdev/child"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
@@ -35,11 +36,12 @@ type Options struct {
 	PerTx   int           // events per transaction
 	Modes   []string      // names from allModes, in the order of measurement
 
-	Relay   []string // command of the relay under test; it writes its trace to file descriptor 3
-	Environ []string // base environment of the relay
-	Logf    func(format string, args ...any)
-	Status  func(text string) // shows a progress line that replaces the previous one
+	Relay   []string       // command of the relay under test; it writes its trace to file descriptor 3
+	Environ []string       // base environment of the relay
+	Line    *progress.Line // shows the progress and the log
 }
+
+func (o Options) logf(format string, args ...any) { fmt.Fprintf(o.Line, format+"\n", args...) }
 
 const (
 	warmUp     = 2 * time.Second
@@ -118,19 +120,19 @@ func runModes(ctx context.Context, o Options) (*Report, error) {
 	rand.Read(id) // never fails
 	base := setup{o: o, conn: conn, admin: kadm.NewClient(client), schema: schema, suffix: hex.EncodeToString(id)}
 
-	o.Logf("baseline: the writers alone")
+	o.logf("baseline: the writers alone")
 	r.Baseline, err = base.measure(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
 
 	for _, mode := range selected(o.Modes) {
-		o.Logf("%s: %s", mode.Name, mode.what)
+		o.logf("%s: %s", mode.Name, mode.what)
 		result, err := base.measure(ctx, &mode)
 		var missing *unavailableError
 		switch {
 		case errors.As(err, &missing):
-			o.Logf("%s was skipped: %v", mode.Name, missing)
+			o.logf("%s was skipped: %v", mode.Name, missing)
 			r.Skipped = append(r.Skipped, Skipped{mode.Name, missing.Error()})
 			continue
 		case err != nil:

@@ -332,8 +332,8 @@ func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err
 		case <-p.Done():
 			return r, fmt.Errorf("the relay exited: %v\n%s", p.Err(), m.log.String())
 		case <-ticker.C:
-			m.setup.o.Status(fmt.Sprintf("  %s: %d events in %d of %d s, %d in flight", m.mode.Name, m.journal.count()-seen,
-				int(time.Since(began).Seconds()), int(m.setup.o.For.Seconds()), m.journal.waiting()))
+			m.setup.o.Line.Set(fmt.Sprintf("  %s: %d events in %d of %d s, %d in flight", m.mode.Name, m.journal.count()-seen,
+				int(time.Since(began).Seconds()), int(m.setup.o.For.Seconds()), m.journal.waiting()), false)
 		}
 	}
 

@@ -127,7 +127,8 @@ Add --dry-run --json to list every topic.
 func TestRequestResultCountsUnblockedPoisonRows(t *testing.T) {
 	poison := newDeadLetter(1, "a", "", "", "no topic")
 	unblocked := slices.Repeat([]deadletter.Change{{Before: poison, After: &poison}}, 500)
-	r := requestResult{Program: "walrelay", Request: deadletter.Discard, Selected: rowChanges{1, chunks[deadletter.Change]()}, Blocked: rowChanges{503, chunks(unblocked...)}}
+	r := requestResult{Program: "walrelay", Request: deadletter.Discard, Selected: rowChanges{1, chunks[deadletter.Change]()},
+		Blocked: rowChanges{503, chunks(unblocked...)}}
 
 	lines := strings.SplitAfter(printed(t, func(w *strings.Builder) error {
 		_, err := r.Print(w, false)

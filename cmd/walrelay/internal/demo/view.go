@@ -155,8 +155,8 @@ func (v *view) summary(t totals, lag string) {
 	orders := t.transactions+t.declined > 0
 	if orders {
 		lines = [][2]string{
-			{"events", fmt.Sprintf("%d from %s: %s", t.events, transactions(t.transactions), outcome)},
-			{"rolled back", fmt.Sprintf("%s, %d of their events published", transactions(t.declined), t.uncommitted)},
+			{"events", fmt.Sprintf("%d from %s: %s", t.events, printer.Count(t.transactions, "transaction"), outcome)},
+			{"rolled back", fmt.Sprintf("%s, %d of their events published", printer.Count(t.declined, "transaction"), t.uncommitted)},
 			{"latency", fmt.Sprintf("p50 %s, p99 %s over %d events, from the return of COMMIT to the consumer", milliseconds(t.p50), milliseconds(t.p99), t.timed)},
 		}
 	}
@@ -168,13 +168,6 @@ func (v *view) summary(t totals, lag string) {
 	for _, line := range append(lines, [2]string{"slot lag", lag}) {
 		fmt.Fprintf(v.out, "  %-12s %s\n", line[0], line[1])
 	}
-}
-
-func transactions(n int) string {
-	if n == 1 {
-		return "1 transaction"
-	}
-	return fmt.Sprintf("%d transactions", n)
 }
 
 func milliseconds(d time.Duration) string {

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/sink"
 )
 
@@ -34,7 +35,7 @@ func (c *cluster) apiVersions(ctx context.Context, broker int) (*kmsg.ApiVersion
 
 // tooFewReplicas reports a min.insync.replicas above the topic's replication factor.
 func (c *cluster) tooFewReplicas(t topic, minISR int, fix Step) {
-	text := fmt.Sprintf("%s has min.insync.replicas=%d but only %s", t.name, minISR, replicas(t.replicas))
+	text := fmt.Sprintf("%s has min.insync.replicas=%d but only %s", t.name, minISR, printer.Count(t.replicas, "replica"))
 	if c.minISRCapped && t.insync == t.replicas {
 		c.warn("replicas", text+": Kafka acknowledges records with fewer copies than configured", fix)
 		return
@@ -76,7 +77,7 @@ func (c *cluster) checkTransactionSettings(ctx context.Context) {
 
 	if log, err := c.describe(ctx, []string{"__transaction_state"}); err == nil && len(log) == 1 && log[0].ErrorCode == kerr.UnknownTopicOrPartition.Code {
 		c.fail(check, fmt.Sprintf("Kafka cannot create its transaction log: %s is %d, but the cluster has %s",
-			logReplicas, settings[logReplicas], brokers(len(c.brokers))),
+			logReplicas, settings[logReplicas], printer.Count(len(c.brokers), "broker")),
 			do("add brokers, or lower %s and transaction.state.log.min.isr", logReplicas))
 	}
 }

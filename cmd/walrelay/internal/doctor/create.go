@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/postgres/state"
 	"walrelay/relay/maintenance"
 	"walrelay/sink/topicdelay"
@@ -88,7 +89,7 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 	}
 
 	if good && guess {
-		c.ok(check, "the relay can create topics (validated with %s)", shortList(namesOf(missing)))
+		c.ok(check, "the relay can create topics (validated with %s)", printer.List(namesOf(missing), maxListed))
 	}
 
 	return good
@@ -106,7 +107,7 @@ func (c *cluster) checkNewTopic(t topic) bool {
 	case minISR > t.replicas:
 		c.tooFewReplicas(t, minISR, set("KAFKA_TOPIC_CONFIG=min.insync.replicas=%d", t.replicas))
 	case len(c.brokers) > 1 && (t.replicas == 1 || minISR == 1):
-		c.warn("replicas", fmt.Sprintf("%s would have %s and min.insync.replicas=%d: one broker failure can lose events", t.name, replicas(t.replicas), minISR),
+		c.warn("replicas", fmt.Sprintf("%s would have %s and min.insync.replicas=%d: one broker failure can lose events", t.name, printer.Count(t.replicas, "replica"), minISR),
 			set("KAFKA_TOPIC_REPLICATION_FACTOR=%d", min(3, len(c.brokers))), set("KAFKA_TOPIC_CONFIG=min.insync.replicas=%d", min(2, len(c.brokers))))
 	default:
 		return true

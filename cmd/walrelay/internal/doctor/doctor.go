@@ -73,7 +73,7 @@ func shell(format string, args ...any) Step { return Step{Shell, fmt.Sprintf(for
 func set(format string, args ...any) Step   { return Step{Set, fmt.Sprintf(format, args...)} }
 func do(format string, args ...any) Step    { return Step{Do, fmt.Sprintf(format, args...)} }
 
-// checkOptions configures runChecks.
+// checkOptions configures checkRelay.
 type checkOptions struct {
 	Config   config.Config   // from config.Load, even if it failed
 	Problems config.Problems // the errors from config.Load
@@ -86,8 +86,8 @@ type checkOptions struct {
 	pipelines []config.Pipeline // all that the settings define; nil for a single relay
 }
 
-// Run runs all checks and reports whether none failed.
-func Run(ctx context.Context, o checkOptions) bool {
+// checkRelay runs all checks and reports whether none failed.
+func checkRelay(ctx context.Context, o checkOptions) bool {
 	s := new(shared)
 	defer s.close()
 	return s.run(ctx, o)
@@ -120,7 +120,7 @@ func (s *shared) run(ctx context.Context, o checkOptions) bool {
 	return !c.failed
 }
 
-// checker holds the state of one runChecks.
+// checker holds the state of one checkRelay.
 type checker struct {
 	cfg    config.Config
 	found  func(Finding)

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/timing"
 	"walrelay/relay"
 	"walrelay/router"
@@ -191,7 +192,7 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 	}
 
 	if c.unreachable == 0 {
-		c.ok(check, "%s at %s", brokers(len(nodes)), shortList(addressesOf(c.brokers)))
+		c.ok(check, "%s at %s", printer.Count(len(nodes), "broker"), printer.List(addressesOf(c.brokers), maxListed))
 		c.ok("login", "%s", c.login())
 	}
 
@@ -244,13 +245,6 @@ func (c *cluster) login() string {
 	default:
 		return s.Mechanism + ", " + transport
 	}
-}
-
-func brokers(n int) string {
-	if n == 1 {
-		return "1 broker"
-	}
-	return fmt.Sprintf("%d brokers", n)
 }
 
 func addressesOf(all []kmsg.MetadataResponseBroker) (addresses []string) {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/sink"
 )
 
@@ -58,7 +59,7 @@ func (c *cluster) checkPartitioner(topics []topic, sample *recordSample) {
 	}
 
 	if len(denied) > 0 {
-		c.skip(check, "not checked without the Read ACL on "+shortList(denied))
+		c.skip(check, "not checked without the Read ACL on "+printer.List(denied, maxListed))
 	}
 	if len(readable) == 0 {
 		return
@@ -93,9 +94,9 @@ func (c *cluster) checkPartitioner(topics []topic, sample *recordSample) {
 	}
 
 	if len(matching) > 0 {
-		c.ok(check, "%s matches the recent records of %s", configured, shortList(matching))
+		c.ok(check, "%s matches the recent records of %s", configured, printer.List(matching, maxListed))
 	}
 	if len(inconclusive) > 0 {
-		c.skip(check, "too few keys to identify the partitioner of "+shortList(inconclusive))
+		c.skip(check, "too few keys to identify the partitioner of "+printer.List(inconclusive, maxListed))
 	}
 }

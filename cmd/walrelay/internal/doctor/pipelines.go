@@ -21,14 +21,14 @@ import (
 	"walrelay/runner/supervisor"
 )
 
-// runAll calls runChecks for a single relay, or for each selected pipeline and discovered table. It then
+// runAll calls checkRelay for a single relay, or for each selected pipeline and discovered table. It then
 // checks that they can run together. running is the result of observe.
 func runAll(ctx context.Context, environ []string, selection string, running []Running, found func(Finding)) bool {
 	all, warnings, err := config.LoadAll(environ)
 	if config.Single(all) || err != nil && len(all) == 1 && !all[0].Discovers() {
 		o := checkOptions{Config: all[0].Config, Warnings: warnings, Found: found, alone: true, running: running}
 		errors.As(err, &o.Problems)
-		return Run(ctx, o)
+		return checkRelay(ctx, o)
 	}
 
 	c := &checker{found: found, part: Pipelines}
@@ -53,7 +53,7 @@ func runAll(ctx context.Context, environ []string, selection string, running []R
 		if configured.Discovers() {
 			checkTables(ctx, configured.Name, own, running, report)
 		} else if len(own) > 0 {
-			Run(ctx, checkOptions{Config: configured.Config, Found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, running: running,
+			checkRelay(ctx, checkOptions{Config: configured.Config, Found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, running: running,
 				pipelines: all})
 		}
 	}

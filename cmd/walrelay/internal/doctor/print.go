@@ -167,3 +167,6 @@ func printJSON(w io.Writer, passed bool, all, checklist []Finding) error {
 		Checklist []Finding `json:"checklist"`
 	}{passed, all, checklist})
 }
+
+// maxListed is the number of names that a finding lists before it counts the rest.
+const maxListed = 4

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/sink/registry"
 )
 
@@ -50,6 +51,6 @@ func (c *checker) registry(ctx context.Context, r routes) {
 	}
 
 	if len(usable) > 0 {
-		c.ok(check, "the schema registry has a schema for %s", shortList(usable))
+		c.ok(check, "the schema registry has a schema for %s", printer.List(usable, maxListed))
 	}
 }

@@ -2,13 +2,12 @@ package doctor
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/cmd/walrelay/internal/advice"
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/outbox/identity"
@@ -95,7 +94,7 @@ func (d *database) route(ctx context.Context) routes {
 		return guess(r)
 	}
 
-	d.ok(check, "rows are routed to %s", shortList(found.topics))
+	d.ok(check, "rows are routed to %s", printer.List(found.topics, maxListed))
 	return found
 }
 
@@ -121,13 +120,4 @@ func (d *database) withoutContent(ev *outbox.Event, columns []string) *outbox.Ev
 		}
 	}
 	return &bare
-}
-
-// shortList joins the first few names and counts the rest.
-func shortList(names []string) string {
-	const most = 4
-	if len(names) <= most {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
 }

@@ -41,11 +41,11 @@ func (c *cluster) topics(ctx context.Context, r routes) *recordSample {
 
 	names := r.topics[:min(len(r.topics), maxTopics)]
 	if rest := r.topics[len(names):]; len(rest) > 0 {
-		c.skip(check, fmt.Sprintf("only the first %d topics are checked, not %s", maxTopics, shortList(rest)))
+		c.skip(check, fmt.Sprintf("only the first %d topics are checked, not %s", maxTopics, printer.List(rest, maxListed)))
 	}
 
 	if r.guess {
-		c.skip(check, "no rows from which to determine the topics: only the example "+shortList(names)+" is checked")
+		c.skip(check, "no rows from which to determine the topics: only the example "+printer.List(names, maxListed)+" is checked")
 	}
 
 	metadata, err := c.describe(ctx, names)
@@ -84,10 +84,10 @@ func (c *cluster) topics(ctx context.Context, r routes) *recordSample {
 	good = c.create(ctx, missing, r.guess) && good
 	if good && !r.guess {
 		if len(existing) > 0 {
-			c.ok(check, "the relay can write to %s", shortList(namesOf(existing)))
+			c.ok(check, "the relay can write to %s", printer.List(namesOf(existing), maxListed))
 		}
 		if len(missing) > 0 {
-			c.ok(check, "the relay can create %s", shortList(namesOf(missing)))
+			c.ok(check, "the relay can create %s", printer.List(namesOf(missing), maxListed))
 		}
 	}
 
@@ -219,7 +219,7 @@ func (c *cluster) durable(t topic) bool {
 	case minISR > t.replicas:
 		c.tooFewReplicas(t, minISR, c.alter(t.name, name, strconv.Itoa(t.replicas)))
 	case minISR > t.insync:
-		c.fail(check, fmt.Sprintf("%s has min.insync.replicas=%d but only %d of %s in sync: Kafka rejects records", t.name, minISR, t.insync, replicas(t.replicas)),
+		c.fail(check, fmt.Sprintf("%s has min.insync.replicas=%d but only %d of %s in sync: Kafka rejects records", t.name, minISR, t.insync, printer.Count(t.replicas, "replica")),
 			do("start the unavailable brokers"))
 	case minISR == 1 && len(c.brokers) > 1 && t.replicas > 1:
 		c.warn(check, fmt.Sprintf("%s has min.insync.replicas=1: one broker failure can lose acknowledged events", t.name), c.alter(t.name, name, "2"))
@@ -252,13 +252,6 @@ func (c *cluster) sizeOK(t topic) bool {
 func number(text string) int {
 	n, _ := strconv.Atoi(text) // 0 if unknown
 	return n
-}
-
-func replicas(n int) string {
-	if n == 1 {
-		return "1 replica"
-	}
-	return fmt.Sprintf("%d replicas", n)
 }
 
 // requiredACLs returns the operations needed for a topic that may not exist. Kafka does not reveal a

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/sink"
 )
 
@@ -26,7 +27,7 @@ func (c *cluster) topicSettings(t topic) {
 
 	if want := int(c.cfg.Kafka.TopicReplicationFactor); t.replicas < want {
 		lacks = append(lacks, fmt.Sprintf("KAFKA_TOPIC_REPLICATION_FACTOR=%d (it has %d)", want, t.replicas))
-		fix = append(fix, do("increase it to %s (kafka-reassign-partitions.sh)", replicas(want)))
+		fix = append(fix, do("increase it to %s (kafka-reassign-partitions.sh)", printer.Count(want, "replica")))
 	}
 
 	var changes []Step

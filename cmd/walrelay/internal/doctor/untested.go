@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/printer"
 )
 
 // reportUntested reports that doctor's rolled-back test of the relay's UPDATE or DELETE matched no row, and
@@ -39,7 +40,7 @@ ORDER BY 1`, d.server.TableOID, triggerBit, ruleType)
 	case err != nil:
 		d.warn(check, "cannot list triggers and rules: "+err.Error())
 	case len(names) > 0:
-		d.warn(check, fmt.Sprintf("%s may reject the relay's %s, which could not be tested: %s", shortList(names), verb, why),
+		d.warn(check, fmt.Sprintf("%s may reject the relay's %s, which could not be tested: %s", printer.List(names, maxListed), verb, why),
 			do("run walrelay doctor again when the table has an unlocked row"))
 	default:
 		d.skip(check, fmt.Sprintf("the relay's %s could not be tested: %s", verb, why))

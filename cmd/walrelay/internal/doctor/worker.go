@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/plain"
 	"walrelay/outbox/identity"
 	"walrelay/postgres/state"
@@ -20,7 +21,7 @@ const recordsCheck = "records"
 // the relay would send for the same rows.
 func (c *checker) compareRecords(s *recordSample) {
 	if len(s.denied) > 0 && len(c.rows) > 0 {
-		c.skip(recordsCheck, "not compared with those of an earlier publisher without the Read ACL on "+shortList(s.denied))
+		c.skip(recordsCheck, "not compared with those of an earlier publisher without the Read ACL on "+printer.List(s.denied, maxListed))
 	}
 	if s.err != nil {
 		c.skip(recordsCheck, "not compared with those of an earlier publisher: cannot read existing records: "+s.err.Error())
@@ -38,7 +39,7 @@ func (c *checker) compareRecords(s *recordSample) {
 		delete(unpaired, p.record.topic)
 	}
 
-	switch text := "nothing was compared on " + shortList(slices.Sorted(maps.Keys(unpaired))); {
+	switch text := "nothing was compared on " + printer.List(slices.Sorted(maps.Keys(unpaired)), maxListed); {
 	case len(unpaired) == 0:
 	case len(c.rows) == 0:
 		c.skip(recordsCheck, text+": there are records of another producer, but no complete row was read")
@@ -82,7 +83,7 @@ func topicsOf(pairs []pair) string {
 		all = append(all, p.record.topic)
 	}
 	slices.Sort(all)
-	return shortList(slices.Compact(all))
+	return printer.List(slices.Compact(all), maxListed)
 }
 
 // compareKeys reports a difference and returns false if the relay would send other keys.
@@ -161,11 +162,11 @@ func (c *checker) compareHeaders(pairs []pair) bool {
 	}
 	if len(unexplained) > 0 {
 		fix = append(fix, do("no column was found for %s: if consumers need such a header, add name=text or name={column} to ROUTER_HEADERS, "+
-			"or make the application write it to a headers column", shortList(unexplained)))
+			"or make the application write it to a headers column", printer.List(unexplained, maxListed)))
 	}
 
 	c.reportDifference(fmt.Sprintf("the relay would omit headers that recent records of another producer have, on %s: %s",
-		topicsOf(differing), shortList(names)), fix...)
+		topicsOf(differing), printer.List(names, maxListed)), fix...)
 	return false
 }
 

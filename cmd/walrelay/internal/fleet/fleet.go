@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/runner/supervisor"
 )
@@ -114,9 +115,5 @@ func (e *tablesError) Unwrap() []error { return e.causes }
 
 // Names lists the first few names and counts the rest.
 func Names(names []string) string {
-	const most = 10
-	if len(names) <= most {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return printer.List(names, 10)
 }
