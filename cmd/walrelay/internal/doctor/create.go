@@ -107,7 +107,8 @@ func (c *cluster) checkNewTopic(t topic) bool {
 	case minISR > t.replicas:
 		c.tooFewReplicas(t, minISR, set("KAFKA_TOPIC_CONFIG=min.insync.replicas=%d", t.replicas))
 	case len(c.brokers) > 1 && (t.replicas == 1 || minISR == 1):
-		c.warn("replicas", fmt.Sprintf("%s would have %s and min.insync.replicas=%d: one broker failure can lose events", t.name, printer.Count(t.replicas, "replica"), minISR),
+		c.warn("replicas", fmt.Sprintf("%s would have %s and min.insync.replicas=%d: one broker failure can lose events",
+			t.name, printer.Count(t.replicas, "replica"), minISR),
 			set("KAFKA_TOPIC_REPLICATION_FACTOR=%d", min(3, len(c.brokers))), set("KAFKA_TOPIC_CONFIG=min.insync.replicas=%d", min(2, len(c.brokers))))
 	default:
 		return true

@@ -219,7 +219,8 @@ func (c *cluster) durable(t topic) bool {
 	case minISR > t.replicas:
 		c.tooFewReplicas(t, minISR, c.alter(t.name, name, strconv.Itoa(t.replicas)))
 	case minISR > t.insync:
-		c.fail(check, fmt.Sprintf("%s has min.insync.replicas=%d but only %d of %s in sync: Kafka rejects records", t.name, minISR, t.insync, printer.Count(t.replicas, "replica")),
+		c.fail(check, fmt.Sprintf("%s has min.insync.replicas=%d but only %d of %s in sync: Kafka rejects records",
+			t.name, minISR, t.insync, printer.Count(t.replicas, "replica")),
 			do("start the unavailable brokers"))
 	case minISR == 1 && len(c.brokers) > 1 && t.replicas > 1:
 		c.warn(check, fmt.Sprintf("%s has min.insync.replicas=1: one broker failure can lose acknowledged events", t.name), c.alter(t.name, name, "2"))
