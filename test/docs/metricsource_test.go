@@ -33,8 +33,8 @@ func programMetrics(t *testing.T) map[string]metric {
 	inspectProgram(t, func(n ast.Node) {
 		if call, ok := n.(*ast.CallExpr); ok {
 			m := declaredMetric(call)
-			// The command's declaration of walrelay_build_info precedes that of an embedded relay.
-			if _, seen := all[m.name]; !seen && m.kind != "" && metricName.MatchString(m.name) {
+			// The declaration of walrelay_build_info in runner follows and replaces that of an embedded relay.
+			if m.kind != "" && metricName.MatchString(m.name) {
 				all[m.name] = m
 			}
 		}

@@ -79,6 +79,7 @@ func TableProgram(f *fleet.Fleet) string {
 	return "walrelay --pipeline " + f.Template.TablePipeline("SCHEMA.TABLE")
 }
 
+// PipelineNames returns the names of the tables' pipelines.
 func PipelineNames(tables []config.Pipeline) (names []string) {
 	for _, p := range tables {
 		names = append(names, p.Name)

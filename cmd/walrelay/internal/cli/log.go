@@ -121,6 +121,7 @@ func (l logWriter) Write(text []byte) (int, error) {
 	return len(text), nil
 }
 
+// NewLogger returns a logger with a fixed level.
 func NewLogger(cfg config.Log, w io.Writer) *slog.Logger {
 	log, _ := NewAdjustableLogger(cfg, w)
 	return log

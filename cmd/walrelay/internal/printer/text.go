@@ -26,6 +26,7 @@ func JSON[T any](w io.Writer, all []T) error {
 	return nil
 }
 
+// Dash returns text, or a dash if it is empty.
 func Dash(text string) string { return cmp.Or(text, "-") }
 
 // Clip escapes text and truncates it to n characters.
@@ -54,6 +55,7 @@ func Ago(then, now time.Time) string {
 // FieldWriter prints labelled values, wrapped to the right of the label.
 type FieldWriter struct{ W io.Writer }
 
+// NameWidth is the width of a FieldWriter's labels.
 const NameWidth = 10
 
 func (w FieldWriter) Line(name, format string, args ...any) {
@@ -71,7 +73,7 @@ func (w FieldWriter) Line(name, format string, args ...any) {
 	}
 }
 
-// advice prints what to do. A command with a comment that is too long for one line can still be pasted into a shell.
+// Advice prints what to do. A command with a comment that is too long for one line can still be pasted into a shell.
 func (w FieldWriter) Advice(text string) {
 	command, comment, hasComment := strings.Cut(text, "  # ")
 	fits := utf8.RuneCountInString("→ "+text) <= Screen-NameWidth
