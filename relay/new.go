@@ -74,12 +74,7 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 
-	r.source, err = r.newSources(o, outbox, routes)
-	if err != nil {
-		r.host.close(context.Background())
-		return nil, err
-	}
-
+	r.source = r.newSources(o, outbox, routes)
 	r.source.deadLetters.Discarded = r.metrics.discarded
 	r.partitions = newPartitionMonitor(o, r.source)
 
@@ -136,7 +131,7 @@ func (r *Relay) newHost(o Options) (*host, error) {
 }
 
 // newSources creates the sources that RELAY_MODE needs.
-func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Router) (*sources, error) {
+func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Router) *sources {
 	h := r.host
 	pub := delivery.NewKafka(routes, r.sink, h.records, outbox.Program, o.Trace)
 	src := &sources{outbox: *outbox, slots: o.slots(outbox), routes: routes, producer: r.sink, pub: pub, host: h, member: o.Member,
@@ -190,30 +185,26 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 	o.Polling.BatchBytes = o.batchBytes()
 	poll := polling.Options{Config: o.Polling, Shared: src.shared, Registry: o.Registry, Host: h.Host, Hosting: h.polling, OnTakeoverRequest: r.onRequest}
 	if src.mode != Polling {
-		if err := src.enableStreaming(o, r.onRequest); err != nil {
-			return src, err
-		}
+		src.enableStreaming(o, r.onRequest)
 		poll.Polled = src.lifecycle
 	}
 
-	var err error
-	src.poll, err = polling.New(poll)
-	return src, err
+	src.poll = polling.New(poll)
+	return src
 }
 
 // enableStreaming creates the controller of the slot and the source that streams from it.
-func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) (err error) {
+func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) {
 	s.lifecycle = slotlifecycle.New(slotlifecycle.Options{
 		Shared: s.shared, Names: s.slots.Names, ExistingRows: s.tables, TableRemoved: o.Member.TableRemoved, Registry: o.Registry,
 		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: s.mode == Auto,
 	})
 	s.pub.ReportPolledTo(s.lifecycle.Polled())
-	s.wal, err = replication.New(replication.Options{
+	s.wal = replication.New(replication.Options{
 		Config: o.Replication, Shared: s.shared, Lifecycle: s.lifecycle, Registry: o.Registry,
 		Sweep: o.Relay.SweepInterval, MaxUnsettled: o.unsettledRows(), SettleTimeout: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
 		HeldBytes: o.heldBytes(), OnTakeoverRequest: onTakeoverRequest,
 	})
-	return err
 }
 
 // setup returns the settings from which package setup builds the outbox.

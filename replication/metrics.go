@@ -28,8 +28,6 @@ func newMetrics(reg prometheus.Registerer, src *Source) *metrics {
 	}
 
 	reg.MustRegister(m.latency, m.swept, m.ignored,
-		prometheus.NewCounter(prometheus.CounterOpts{ // released, so queries may refer to it
-			Name: "walrelay_rows_bypassed_total", Help: "Obsolete, and always 0."}),
 		gauge("walrelay_settled_lsn", "LSN before which all rows are published and marked or deleted, as a byte offset.",
 			func() float64 { return float64(src.Stats().SettledLSN) }),
 		gauge("walrelay_confirmed_lsn", "Last LSN confirmed to PostgreSQL, as a byte offset.", func() float64 { return float64(m.confirmed.Load()) }),

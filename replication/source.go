@@ -16,7 +16,6 @@ package replication
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -93,7 +92,7 @@ type State struct {
 	statusSentAt time.Time // when the last status update was sent
 	full         bool      // the in-flight limit is reached, so the stream is not being read
 
-	received pglogrepl.LSN // as of Told
+	received pglogrepl.LSN // as of statusSentAt
 	tracker  *checkpoint.Tracker
 }
 
@@ -108,12 +107,8 @@ const (
 	PhaseStreaming  Phase = "streaming"
 )
 
-// New validates the options and returns a Source. It opens no connection.
-func New(o Options) (*Source, error) {
-	if o.Shared == nil || o.Lifecycle == nil {
-		return nil, errors.New("a replication source runs only inside a relay: use relay.New")
-	}
-
+// New returns a Source without connecting.
+func New(o Options) *Source {
 	src := &Source{
 		cfg: o.Config, Outbox: *o.Shared.Outbox, Shared: o.Shared, lifecycle: o.Lifecycle, stateTable: state.For(o.Shared.Outbox),
 		onTakeoverRequest: o.OnTakeoverRequest,
@@ -123,7 +118,7 @@ func New(o Options) (*Source, error) {
 	src.next.discarded = make(map[checkpoint.Row]bool)
 	src.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
 	src.metrics = newMetrics(o.Registry, src)
-	return src, nil
+	return src
 }
 
 // CheckDiscarded reports whether an operator has marked the row of a poison event as published. If

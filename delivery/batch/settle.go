@@ -22,7 +22,7 @@ const (
 // settleRows is the number of rows per statement.
 const settleRows = 2000
 
-// Settler marks or deletes published rows, and writes dead letters. See checkpoint.Settler.
+// Settler marks or deletes published rows, and writes dead letters. See settle.Settler.
 type Settler interface {
 	Prepare(context.Context) error
 	Settle(context.Context, []checkpoint.Pending, []settle.Outcome) ([]settle.Outcome, error)

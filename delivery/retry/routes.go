@@ -70,7 +70,7 @@ func (rt *Retrier) routeRange(ctx context.Context, reader *batch.Reader, routing
 			}
 		}
 
-		if err := store.UpdateRoutes(ctx, conn.Conn, *routing, routes); err != nil {
+		if err := store.UpdateRoutes(ctx, conn.Conn, routes); err != nil {
 			return err
 		}
 		if err := rt.waiter.Wait(ctx, 0); err != nil {

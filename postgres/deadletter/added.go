@@ -3,7 +3,6 @@ package deadletter
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -73,12 +72,8 @@ func (st Store) CheckNewColumns(ctx context.Context, conn *pgx.Conn) error {
 	if table.DeadLetterNameTaken(deadLetters) {
 		return st.outbox.NameTakenError()
 	}
-	if len(deadLetters) == 0 || slices.ContainsFunc(deadLetters, func(a attribute) bool { return a.Name == "letter_rest" }) {
-		return nil
+	if isOutdated(deadLetters) {
+		return st.outdatedError()
 	}
-
-	return &postgres.FatalError{
-		Reason: fmt.Sprintf("table %s is too old to store new columns of the outbox", st.outbox.Table.DeadLetters()),
-		Remedy: "run " + st.outbox.Command("migrate up") + " first",
-	}
+	return nil
 }

@@ -134,7 +134,7 @@ type Admin struct {
 // Open connects and checks the dead-letter table. blockKeys is true if RELAY_POISON_SCOPE is key.
 func Open(ctx context.Context, o table.Outbox, blockKeys bool) (_ *Admin, err error) {
 	o = *o.WithoutPublication()
-	o.MessagePrefix = "" // an operator can manage a table that is too old to store logical messages
+	o.MessagePrefix = "" // a command writes no dead letters of messages
 
 	admin := &Admin{outbox: o, blockKeys: blockKeys}
 	admin.conn, err = postgres.Connect(ctx, o.Database, 0)
@@ -274,16 +274,14 @@ func (s *Schema) shownColumns(alias string) (names, values []string) {
 				value = "coalesce(" + printSQL(values[at]) + ", " + value + ")"
 			}
 			values[at] = value
-		} else if s.hasRest {
+		} else {
 			names = append(names, c.Name)
 			values = append(values, s.valueSQL(alias, c.Name))
 		}
 	}
 
-	if s.hasRest {
-		names = append(names, shownMessage)
-		values = append(values, fmt.Sprintf("coalesce(%[1]s.letter_rest ->> 'message', %[1]s.letter_rest ->> 'record')", alias))
-	}
+	names = append(names, shownMessage)
+	values = append(values, fmt.Sprintf("coalesce(%[1]s.letter_rest ->> 'message', %[1]s.letter_rest ->> 'record')", alias))
 
 	return names, values
 }

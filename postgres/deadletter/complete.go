@@ -29,15 +29,13 @@ func (s *Schema) defectsSQL(alias string) string {
 		defects = append(defects, fmt.Sprintf("case when %s then '%s' end", condition, name))
 	}
 
-	if s.hasRest {
-		add(invalidMessage, s.incompleteSQL(alias))
-		for _, e := range s.essentials {
-			if !s.routesOnly {
-				add(e.field, s.missingSQL(alias, e))
-			}
-			if e.holdsKey {
-				add(unknownKey, s.missingSQL(alias, e)+" and not "+s.keyKnownSQL(alias, e))
-			}
+	add(invalidMessage, s.incompleteSQL(alias))
+	for _, e := range s.essentials {
+		if !s.routesOnly {
+			add(e.field, s.missingSQL(alias, e))
+		}
+		if e.holdsKey {
+			add(unknownKey, s.missingSQL(alias, e)+" and not "+s.keyKnownSQL(alias, e))
 		}
 	}
 

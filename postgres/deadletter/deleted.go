@@ -63,16 +63,13 @@ func parseRecords(records []string) (rows []map[string]*string, err error) {
 	return rows, nil
 }
 
-// prepare implements checkpoint.DeadLetterColumns.Prepare.
+// prepare implements settle.DeadLetterColumns.Prepare.
 func (s *Schema) prepare(ctx context.Context, conn *pgx.Conn, records []string) error {
 	if err := s.checkFindable(ctx, conn, records); err != nil {
 		return err
 	}
 
-	switch {
-	case !s.hasRest:
-		return s.checkEssentials(records)
-	case s.store.outbox.MessagePrefix != "":
+	if s.store.outbox.MessagePrefix != "" {
 		return s.prepareMessages(ctx, conn, records)
 	}
 	return nil
@@ -106,34 +103,13 @@ func (s *Schema) checkFindable(ctx context.Context, conn *pgx.Conn, records []st
 	return nil
 }
 
-// checkEssentials refuses a record that lacks an essential column, for a table that has no letter_rest to keep it in.
-func (s *Schema) checkEssentials(records []string) error {
-	rows, err := parseRecords(records)
-	if err != nil {
-		return err
-	}
-
-	o := s.store.outbox
-	for _, row := range rows {
-		for _, e := range s.essentials {
-			if _, found := row[e.column]; !found {
-				return &postgres.FatalError{
-					Reason: fmt.Sprintf("table %s is too old to store a deleted row that predates column %q", o.Table.DeadLetters(), e.column),
-					Remedy: "run " + o.Command("migrate up"),
-				}
-			}
-		}
-	}
-	return nil
-}
-
 // formerLabelsSQL returns the labels in the records $1 that the enum columns of table $2 no longer have.
 const formerLabelsSQL = `/* walrelay:former-labels */ SELECT DISTINCT t.oid::regtype::text, r.value
 FROM unnest($1::text[]) w (record), json_each_text(w.record::json) r, pg_attribute a, pg_type t
 WHERE a.attrelid = $2 AND a.attname = r.key AND t.oid = a.atttypid AND t.typtype = 'e'
   AND r.value NOT IN (SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid) ORDER BY 1, 2`
 
-// explainRebuild implements checkpoint.DeadLetterColumns.Explain, for a deleted row with a value that the outbox no longer accepts.
+// explainRebuild implements settle.DeadLetterColumns.Explain, for a deleted row with a value that the outbox no longer accepts.
 func (s *Schema) explainRebuild(ctx context.Context, conn *pgx.Conn, records []string, failure error) error {
 	records = slices.DeleteFunc(slices.Clone(records), func(record string) bool { return record == "" })
 	if len(records) == 0 || !isRejectedValue(failure) {

@@ -89,14 +89,11 @@ func (st Store) eraseSQL(schema *Schema, info table.Info) (find, erase string, e
 		}
 	}
 
+	const kept = "json_strip_nulls(json_build_object('row_id', letter_rest -> 'row_id', 'id_generation', letter_rest -> 'id_generation'))"
+
 	// Without letter_copied_at, RELAY_DEAD_LETTER_TOPIC could get an empty copy.
-	set := strings.Join(columns, " = NULL, ") + " = NULL, letter_copied_at = greatest(letter_held_at, letter_tried_at)"
-	filled := "NOT (ROW(" + strings.Join(columns, ", ") + ") IS NULL)"
-	if schema.hasRest {
-		const kept = "json_strip_nulls(json_build_object('row_id', letter_rest -> 'row_id', 'id_generation', letter_rest -> 'id_generation'))"
-		set += ", letter_rest = " + kept
-		filled += " OR letter_rest::text <> " + kept + "::text"
-	}
+	set := strings.Join(columns, " = NULL, ") + " = NULL, letter_copied_at = greatest(letter_held_at, letter_tried_at), letter_rest = " + kept
+	filled := "NOT (ROW(" + strings.Join(columns, ", ") + ") IS NULL) OR letter_rest::text <> " + kept + "::text"
 
 	name := st.outbox.Table.DeadLetters().SQL()
 	expired := fmt.Sprintf("letter_done_at < now() - $3::interval AND (%s) AND NOT EXISTS (SELECT FROM %s t WHERE %s OFFSET 0)",

@@ -62,7 +62,7 @@ func (s *Schema) RowOf(ev *outbox.Event) checkpoint.Row {
 // restart of the ids, or "" if the table needs none.
 func (s *Schema) andCurrentGeneration(alias string, info table.Info) string {
 	current := info.IDGeneration.SQL
-	if current == "" || !s.hasRest {
+	if current == "" {
 		return ""
 	}
 	return " AND " + generationSQL(alias, current) + " = " + current

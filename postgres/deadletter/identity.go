@@ -50,8 +50,8 @@ func (k keyColumn) hasChanged() bool {
 }
 
 // goesToRest reports whether new values are stored in letter_rest instead of the column.
-func (s *Schema) goesToRest(k keyColumn) bool {
-	return s.hasRest && convertSQL("value", k.outbox, k.deadLetter) == ""
+func (k keyColumn) goesToRest() bool {
+	return convertSQL("value", k.outbox, k.deadLetter) == ""
 }
 
 // unfindableSQL returns the condition that a dead letter does not match the value that is read from it. One without any
@@ -78,7 +78,7 @@ func (s *Schema) checkValues(ctx context.Context, conn *pgx.Conn, k keyColumn, v
 	value := "v::" + k.Type
 	stored := convertSQL(value, k.outbox, k.deadLetter)
 	switch {
-	case s.goesToRest(k):
+	case k.goesToRest():
 		stored = "nullif(v, v)"
 	case stored == "":
 		stored = "v"
@@ -116,7 +116,7 @@ func (s *Schema) CheckComparable(ctx context.Context, conn *pgx.Conn) error {
 func (s *Schema) CheckIdentity(ctx context.Context, conn *pgx.Conn) error {
 	name := s.store.outbox.Table.DeadLetters()
 	for _, k := range s.keyColumns() {
-		if s.goesToRest(k) {
+		if k.goesToRest() {
 			return s.identityError(k)
 		}
 		if err := s.checkValues(ctx, conn, k, k.samples(time.Now().Year())); err != nil {
@@ -151,7 +151,7 @@ func (s *Schema) identityError(k keyColumn) error {
 	}
 
 	statement := fmt.Sprintf("ALTER TABLE %s ALTER %s TYPE %s USING %s", name.SQL(), postgres.Ident(k.deadLetter.Name), k.wantedType(), s.restoredSQL(k))
-	if s.goesToRest(k) && !isTimestamp(k.deadLetter.OID) {
+	if k.goesToRest() && !isTimestamp(k.deadLetter.OID) {
 		statement = s.deleteCopiesSQL(k) + "; " + statement
 	}
 
@@ -163,10 +163,7 @@ func (s *Schema) identityError(k keyColumn) error {
 
 // restoredSQL returns the value of a key column in its wantedType, including one that is stored in letter_rest.
 func (s *Schema) restoredSQL(k keyColumn) string {
-	value := postgres.Ident(k.deadLetter.Name) + "::text"
-	if s.hasRest {
-		value = "coalesce(" + value + ", " + k.inRestSQL("letter_rest") + ")"
-	}
+	value := "coalesce(" + postgres.Ident(k.deadLetter.Name) + "::text, " + k.inRestSQL("letter_rest") + ")"
 
 	zone := postgres.ShowLiteral(s.info.Definition.Zone.String())
 	switch {

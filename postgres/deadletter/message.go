@@ -365,7 +365,7 @@ var errIncomplete = &decoder.RowError{Err: errors.New("the logical message is in
 // neither of the two types, and their payload has the event id as a field, or that id is an LSN.
 func (st Store) UpgradeMessages(ctx context.Context, conn *pgx.Conn, schema Schema, s Survey) error {
 	payload, paired := schema.pairs[schema.payloadColumn()]
-	if !schema.hasRest || !paired {
+	if !paired {
 		return nil
 	}
 

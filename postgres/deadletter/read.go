@@ -79,20 +79,19 @@ func (s *Schema) valueSQL(alias, name string) string {
 
 	var sources []string // a value that an operator has written to the column takes precedence
 	if l, paired := s.pairs[name]; paired {
-		if s.hasRest && (l.OID != pgtype.TextOID || s.isVerbatim(name)) {
+		if l.OID != pgtype.TextOID || s.isVerbatim(name) {
 			sources = append(sources, s.sentValueSQL(alias, name, l))
 		}
 		sources = append(sources, ownSQL(alias+"."+postgres.Ident(l.Name), l.OID, s.readType(name)))
 	}
 
-	if s.hasRest && s.forCopies && name == s.payloadColumn() {
+	if s.forCopies && name == s.payloadColumn() {
 		sources = append(sources, ownSQL(invalidMessageSQL(alias), pgtype.TextOID, s.readType(name)))
 	}
-	if s.hasRest {
-		sources = append(sources, s.restSQL(alias+".letter_rest", name)...)
-	}
 
-	if _, paired := s.pairs[name]; s.hasRest && !paired && name != s.names.PublishedAt {
+	sources = append(sources, s.restSQL(alias+".letter_rest", name)...)
+
+	if _, paired := s.pairs[name]; !paired && name != s.names.PublishedAt {
 		if a, exists := s.outboxColumn(name); exists {
 			sources = append(sources, s.addedSQL(alias, a))
 		}
@@ -231,10 +230,8 @@ func (s *Schema) Projection(limit int) table.Projection {
 		}
 	}
 
-	if s.hasRest {
-		names = append(names, "letter_rest")
-		size.AddStored("letter_rest", pgtype.JSONBOID)
-	}
+	names = append(names, "letter_rest")
+	size.AddStored("letter_rest", pgtype.JSONBOID)
 	if s.routesOnly {
 		names = append(names, "letter", "letter_topic")
 		if key := postgres.Ident("letter_key"); !slices.Contains(names, key) {

@@ -29,9 +29,6 @@ type Repair struct {
 // MissingValues returns the values that an operator must supply before a dead letter can be published.
 func (a *Admin) MissingValues(ctx context.Context, deadLetter int64) ([]MissingValue, error) {
 	s := &a.schema
-	if !s.hasRest {
-		return nil, nil
-	}
 
 	var all []MissingValue
 	for _, e := range s.essentials {

@@ -83,9 +83,6 @@ func (s *Schema) routeSQL(alias, name string) string {
 
 // keyUnknownSQL returns the condition that the key of a dead letter cannot be determined.
 func (s *Schema) keyUnknownSQL(alias string) string {
-	if !s.hasRest {
-		return "false"
-	}
 	return fmt.Sprintf("(%[1]s.letter_key IS NULL AND %[1]s.letter_rest -> 'key_unknown' IS NOT NULL)", alias)
 }
 
@@ -160,7 +157,7 @@ func (st Store) ChangedSQL() string {
 }
 
 // UpdateRoutes stores routes.
-func (st Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, schema Schema, routes []Route) error {
+func (st Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, routes []Route) error {
 	if len(routes) == 0 {
 		return nil
 	}
@@ -180,16 +177,9 @@ func (st Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, schema Schema,
 	}
 
 	set := "letter_topic = nullif(r.topic, '')"
-	switch {
-	case !st.outbox.Shard.Whole(): // another key could belong to another shard, whose leader would not notice
-	case schema.hasRest:
+	if st.outbox.Shard.Whole() { // with shards, another key could belong to another shard, whose leader would not notice
 		set += `, letter_key = r.key, letter_rest = CASE WHEN r.unknown THEN (coalesce(letter_rest, '{}')::jsonb || '{"key_unknown": true}')::json
 			WHEN letter_rest -> 'key_unknown' IS NOT NULL THEN (letter_rest::jsonb - 'key_unknown')::json ELSE letter_rest END`
-	case slices.Contains(unknown, true):
-		return &postgres.FatalError{Reason: fmt.Sprintf("table %s is too old for a dead letter whose key cannot be read", name),
-			Remedy: "run " + st.outbox.Command("migrate up")}
-	default:
-		set += ", letter_key = r.key"
 	}
 
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET %s

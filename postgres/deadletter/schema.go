@@ -3,6 +3,7 @@ package deadletter
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -37,8 +38,7 @@ type Schema struct {
 	own        []string             // columns copied from the outbox
 	addedOwn   []string             // those of own that were added after the table was created
 	essentials []essential
-	hasRest    bool // the table has letter_rest, for values without a column
-	indexed    bool // it has the indexes of migration 0007
+	indexed    bool // the table has the indexes of migration 0007
 	routesOnly bool // see ForRouting
 	forCopies  bool // an invalid message is read as the payload, for RELAY_DEAD_LETTER_TOPIC
 }
@@ -58,7 +58,7 @@ func (s *Schema) eventIDColumn() (column, typ string) {
 }
 
 // ReadSchema inspects the dead-letter table. If it is missing or unusable, why holds the reason and
-// the fix.
+// the fix. A table without migration 0006 is a *postgres.FatalError.
 func (st Store) ReadSchema(ctx context.Context, conn *pgx.Conn, info table.Info) (schema Schema, why string, err error) {
 	return st.readSchema(ctx, conn, info, writableSQL)
 }
@@ -86,6 +86,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 
 	why, err = st.matchColumns(info, &schema, attributes)
 	switch {
+	case errors.As(err, new(*postgres.FatalError)):
+		return schema, "", err
 	case err != nil:
 		return schema, "", fmt.Errorf("look up table %s: %w", name, err)
 	case schema.OID == 0:
@@ -126,7 +128,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 	schema.Writes.Unique = postgres.Ident(schema.Writes.ID)
 	if info.Model.Keys.SecondaryKey.Name == st.outbox.Columns.EventID && st.outbox.Columns.EventID != st.outbox.Columns.ID {
 		schema.Writes.Unique += ", " + postgres.Ident(schema.Writes.EventID)
-	} else if info.Model.HasIntegerID() && schema.hasRest {
+	} else if info.Model.HasIntegerID() {
 		schema.allowReusedIDs()
 		if info.IDGeneration.SQL != "" {
 			schema.trackGenerations(st.outbox.SettleTarget(info))
@@ -135,7 +137,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 		return schema, fmt.Sprintf("table %s is too old for an outbox whose row ids were restarted: run %s", name, st.outbox.Command("migrate up")), nil
 	}
 
-	if schema.hasRest && keys.exclude(schema.Writes.Unique) {
+	if keys.exclude(schema.Writes.Unique) {
 		why = fmt.Sprintf("table %s identifies rows by other columns than OUTBOX_COLUMN_ID and OUTBOX_COLUMN_EVENT_ID name: "+
 			"retry or discard its rows with the previous settings, then drop it and run %s", name, st.outbox.Command("migrate up"))
 		return schema, cmp.Or(schema.explainRenamedKey(keys), why), nil
@@ -172,7 +174,7 @@ func (st Store) requireSchema(ctx context.Context, conn *pgx.Conn) (info table.I
 const storedID = "letter_stored_id"
 
 // allowReusedIDs supports an outbox that reuses row ids. If a new dead letter needs the id of an
-// old one, the old one gets a substitute id (checkpoint/displace.go). Both ids are therefore read:
+// old one, the old one gets a substitute id (postgres/settle/displace.go). Both ids are therefore read:
 // the original goes into the published event, and the substitute identifies the row to update.
 func (s *Schema) allowReusedIDs() {
 	s.Writes.Displace = true
@@ -191,6 +193,10 @@ func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() 
 		return "", err
 	}
 
+	if isOutdated(deadLetters) && !info.DeadLetterNameTaken {
+		return "", st.outdatedError()
+	}
+
 	schema.store = st
 	schema.info = info
 	schema.names = st.outbox.Columns
@@ -203,8 +209,6 @@ func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() 
 	for i, l := range deadLetters {
 		switch {
 		case l.Dropped:
-		case l.Name == "letter_rest":
-			schema.hasRest = true
 		case l.Name != "letter" && !strings.HasPrefix(l.Name, "letter_"):
 			schema.own = append(schema.own, l.Name)
 			if i > copied {
@@ -226,24 +230,19 @@ func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() 
 	schema.essentials = schema.findEssentials()
 	schema.Writes = schema.writeColumns(st.outbox.Table, st.outbox.MessagePrefix != "")
 
-	if schema.hasRest {
-		return "", nil
-	}
-	if st.outbox.MessagePrefix != "" {
-		return fmt.Sprintf("table %s is too old to store logical messages: run %s", name, st.outbox.Command("migrate up")), nil
-	}
-
-	for _, c := range schema.Columns {
-		a, exists := schema.outboxColumn(c.Name)
-		switch l, paired := schema.pairs[c.Name]; {
-		case !paired:
-			return fmt.Sprintf("table %s cannot store the column %q of the outbox: run %s", name, c.Name, st.outbox.Command("migrate up")), nil
-		case exists && (a.OID == pgtype.ByteaOID) != (l.OID == pgtype.ByteaOID):
-			return fmt.Sprintf("column %q of table %s is of type %s, which differs from the outbox: run %s", l.Name, name, l.Type, st.outbox.Command("migrate up")), nil
-		}
-	}
-
 	return "", nil
+}
+
+// isOutdated reports whether a dead-letter table with these columns exists, and lacks migration 0006.
+func isOutdated(deadLetters []attribute) bool {
+	return len(deadLetters) > 0 && !slices.ContainsFunc(deadLetters, func(a attribute) bool { return a.Name == "letter_rest" })
+}
+
+func (st Store) outdatedError() error {
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("table %s is too old: it lacks the column letter_rest", st.outbox.Table.DeadLetters()),
+		Remedy: "run " + st.outbox.Command("migrate up"),
+	}
 }
 
 // DiscardedAt is the published_at value of a discarded row that could not be deleted. Retention

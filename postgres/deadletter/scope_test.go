@@ -92,7 +92,7 @@ func (r *rig) statements(ctx context.Context) map[string]scoped {
 			return false, st.RecordFailures(ctx, r.Conn, r.schema, []deadletter.Failure{{Row: rowOf(1, 1), Cause: settle.DeadLetter{Reason: settle.Poison}}})
 		}},
 		"UpdateRoutes": {deadLetter: behind, allShards: true, run: func(st store, _ survey) (bool, error) {
-			return false, st.UpdateRoutes(ctx, r.Conn, r.schema, []deadletter.Route{{DeadLetter: 1}})
+			return false, st.UpdateRoutes(ctx, r.Conn, []deadletter.Route{{DeadLetter: 1}})
 		}},
 		"NewSettler": {deadLetter: retry, allShards: true, run: func(st store, _ survey) (bool, error) {
 			row := checkpoint.Row{RowID: 1}

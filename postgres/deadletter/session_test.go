@@ -148,7 +148,7 @@ func TestRoutes(t *testing.T) {
 	}
 
 	routes := []deadletter.Route{{DeadLetter: 1, KeyUnknown: true}, {DeadLetter: 4, Topic: "new", Key: []byte("known")}}
-	must(t, r.store.UpdateRoutes(ctx, r.Conn, r.schema, routes))
+	must(t, r.store.UpdateRoutes(ctx, r.Conn, routes))
 	r.Expect(t, "SELECT concat_ws('/', letter_topic, letter_key, letter_rest -> 'key_unknown') FROM outbox_dead_letter ORDER BY letter",
 		"true t/2 t/3 new/known t/5")
 

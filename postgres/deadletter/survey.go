@@ -55,11 +55,6 @@ const (
 
 func (s *Schema) kindSQL() [kinds]string {
 	const open = "letter_done_at IS NULL"
-	rest := "false"
-	if s.hasRest {
-		rest = open + " AND letter_rest IS NOT NULL"
-	}
-
 	return [kinds]string{
 		doneRows:        "letter_done_at IS NOT NULL",
 		ExpiredRows:     expiredSQL,
@@ -70,7 +65,7 @@ func (s *Schema) kindSQL() [kinds]string {
 		poisonRows:      open + " AND letter_reason = 'poison'",
 		blockingRows:    blockingSQL,
 		keylessRows:     open + " AND letter_key IS NULL AND letter_reason = 'poison'",
-		rowsWithRest:    rest,
+		rowsWithRest:    open + " AND letter_rest IS NOT NULL",
 	}
 }
 

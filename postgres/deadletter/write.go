@@ -117,8 +117,7 @@ func (o *jsonObject) sql() string {
 	return fmt.Sprintf("json_object(array[%s]::text[], array[%s]::text[])", strings.Join(o.keys, ", "), strings.Join(o.values, ", "))
 }
 
-// writeColumns returns the SQL that copies outbox row w.o. If an older table lacks letter_rest, values
-// without a compatible column use PostgreSQL's assignment cast or are omitted.
+// writeColumns returns the SQL that copies outbox row w.o. Values without a compatible column go to letter_rest.
 func (s *Schema) writeColumns(table outbox.Table, messages bool) (w settle.DeadLetterColumns) {
 	w.ID = s.pairs[s.names.ID].Name
 	w.EventID = cmp.Or(s.pairs[s.names.EventID].Name, s.pairs[s.names.ID].Name)
@@ -131,9 +130,6 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w settle.DeadL
 		if paired {
 			converted = convertSQL(value, a, l)
 		}
-		if paired && converted == "" && !s.hasRest {
-			converted = value
-		}
 
 		if _, ok := s.messageColumn(a); messages && ok {
 			converted = fmt.Sprintf("case when %s then (w.record::json ->> %s)::%s else %s end", isMessageSQL, postgres.Literal(a.Name), l.Type, converted)
@@ -143,7 +139,7 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w settle.DeadL
 		case converted != "":
 			w.Names = append(w.Names, postgres.Ident(l.Name))
 			w.Values = append(w.Values, converted)
-		case !s.hasRest || a.Name == s.names.PublishedAt:
+		case a.Name == s.names.PublishedAt:
 		case field == "":
 			others.add(s.storedName(a.Name), printSQL(value))
 		case a.OID == pgtype.ByteaOID:
@@ -159,9 +155,7 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w settle.DeadL
 	if len(event.keys)+len(others.keys) > 0 {
 		rest = fmt.Sprintf("json_build_object('event', %s, 'fields', %s, 'columns', %s)", event.sql(), fields.sql(), others.sql())
 	}
-	if s.hasRest {
-		rest = s.confirmNullsSQL(s.keepRecordSQL(rest))
-	}
+	rest = s.confirmNullsSQL(s.keepRecordSQL(rest))
 	if messages {
 		rest = fmt.Sprintf("case when %s then (w.record::json ->> '%s')::json else %s end", isMessageSQL, decoder.MessageMarker, rest)
 	}

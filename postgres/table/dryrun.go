@@ -105,7 +105,7 @@ func (o *Outbox) lastRow() string {
 	return " ORDER BY " + pgx.Identifier{o.Columns.ID}.Sanitize() + " DESC LIMIT 1"
 }
 
-// dryRun tries the candidates in order until one decides. It marks or deletes their rows as a checkpoint.Settler does,
+// dryRun tries the candidates in order until one decides. It marks or deletes their rows as a settle.Settler does,
 // and rolls back. Once the result is known to depend on the row, only a pending row counts as a test.
 func (o *Outbox) dryRun(ctx context.Context, conn *pgx.Conn, info Info, candidates ...candidate) (run DryRun, err error) {
 	if o.AfterPublish == checkpoint.Keep {

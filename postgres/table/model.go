@@ -72,7 +72,7 @@ func (m Model) PendingSQL(row string) string {
 	return "true"
 }
 
-// SettleTarget describes the table for a checkpoint.Settler.
+// SettleTarget describes the table for a settle.Settler.
 func (o *Outbox) SettleTarget(info Info) settle.Target {
 	return settle.Target{Table: o.Table, Keys: info.Model.Keys, After: o.AfterPublish, Mark: info.MarkSQL(), Guard: o.GuardSQL("AND"),
 		Policies: info.RowSecurity, Generation: info.IDGeneration.SQL, Open: info.Model.PendingSQL, ByID: slices.Contains(info.indexed, info.Model.Keys.ID.Name)}

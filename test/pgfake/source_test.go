@@ -134,9 +134,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 	o.Shared.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
 	o.Shared.DeadLetters = delivery.NewDeadLetters(o.Registry, o.Shared.Log, nil, oneTopic{})
 	o.Lifecycle = slotlifecycle.New(slotlifecycle.Options{Shared: o.Shared, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
-	if l.source, err = replication.New(o); err != nil {
-		t.Fatal(err)
-	}
+	l.source = replication.New(o)
 
 	stopCtx, stop := context.WithCancel(context.Background())
 	l.stop = stop

@@ -1,4 +1,4 @@
-// Package writesql builds the SQL with which checkpoint.Settler writes dead letters in the statement
+// Package writesql builds the SQL with which settle.Settler writes dead letters in the statement
 // that settles their rows. It is separate from deadletter, which imports checkpoint.
 package writesql
 

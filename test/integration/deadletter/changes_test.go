@@ -1,6 +1,7 @@
 package deadletter
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -48,11 +49,27 @@ func TestSchemaChangeWithDeadLetters(t *testing.T) {
 	})
 }
 
-// Dead-lettering works with an older dead-letter schema and renamed outbox columns.
-func TestOlderDeadLetterSchema(t *testing.T) {
+// A table without migration 0006 is refused by the relay and by the commands, with the command that upgrades it.
+func TestDeadLetterTableWithoutRestIsRefused(t *testing.T) {
 	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
-		f.DB.Exec(t,
-			`ALTER TABLE outbox_dead_letter DROP letter_rest; ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME partition_key TO customer`)
+		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter DROP letter_rest; DELETE FROM walrelay_migrations WHERE version = 6")
+		want := []string{"outbox_dead_letter is too old", "walrelay migrate up"}
+		fixture.Contains(t, fmt.Sprint(f.Relay(t).Wait(t)), want...)
+		fixture.Contains(t, f.Walrelay(t, 1, "dead-letter", "list"), want...)
+		fixture.Contains(t, f.Walrelay(t, 1, "doctor"), want...)
+
+		f.Walrelay(t, 0, "migrate", "up")
+		r := f.Relay(t).Ready(t)
+		commit(t, f.Writer(t), poison("a"))
+		awaitDeadLetters(t, f, "a poison")
+		r.Stop(t)
+	})
+}
+
+// Dead-lettering works with renamed outbox columns.
+func TestDeadLettersOfRenamedOutboxColumns(t *testing.T) {
+	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
+		f.DB.Exec(t, `ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME partition_key TO customer`)
 		f.Setenv("KAFKA_TOPIC_PARTITIONS", "1")
 		f.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
 		f.Setenv("OUTBOX_COLUMN_PARTITION_KEY", "customer")

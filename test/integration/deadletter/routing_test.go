@@ -223,10 +223,9 @@ func TestWaitingDeadLettersAreNotIgnored(t *testing.T) {
 			fixture.Contains(t, f.Walrelay(t, 1, "doctor"), "dead letters wait in")
 		}
 
-		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter RENAME letter_rest TO letter_other; ALTER TABLE outbox ADD region text")
-		f.Setenv("ROUTER_HEADERS", "region")
-		refused(`cannot store the column "region"`)
-		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter RENAME letter_other TO letter_rest")
+		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter RENAME id TO other")
+		refused("walrelay migrate up")
+		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter RENAME other TO id")
 		f.Setenv("RELAY_ON_POISON", "halt")
 		refused("RELAY_ON_POISON=dead-letter")
 		sendRequest(t, f, "discard", "true")
