@@ -269,14 +269,7 @@ func setSecretFiles(cfg *Config, files map[string]string) {
 }
 
 // Setup returns the settings from which package setup builds the outbox.
-func (c Config) Setup() setup.Settings {
-	return setup.Settings{
-		Database: c.Database.URL, URLFile: c.Database.File, Outbox: c.Outbox, AfterPublish: c.Relay.AfterPublish, Router: c.Router,
-		Slot: c.Replication.Slot, Publication: c.Replication.Publication, MessagePrefix: c.Replication.MessagePrefix, KeepDeadLetters: c.Relay.KeepDeadLetters,
-		RowLimit: c.Kafka.RowLimit(), Encoded: c.Kafka.Schemas.URL != "", Partitioner: string(c.Kafka.Partitioner),
-		PublishExisting: c.Relay.ExistingRows == relay.PublishRows,
-	}
-}
+func (c Config) Setup() setup.Settings { return relay.Admin(c.RelayOptions()).Setup() }
 
 // RelayOptions returns the options of a relay with these settings.
 func (c Config) RelayOptions() relay.Options {

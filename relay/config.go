@@ -48,9 +48,6 @@ const (
 // MinMemoryLimit is the smallest valid Config.MemoryLimit.
 const MinMemoryLimit = 32 << 20
 
-// MaxShards is the largest valid Config.Shards.
-const MaxShards = shard.MaxCount
-
 // Config holds the relay-wide settings.
 type Config struct {
 	Mode            Mode                    `env:"RELAY_MODE" case:"lower" envDefault:"auto" doc:"How rows are read: wal (logical replication), polling, or auto (wal, falling back to polling while it is unavailable)."`
@@ -129,8 +126,8 @@ func (c Config) Validate() []error {
 		errs = append(errs, errNoRetention)
 	}
 
-	if c.Shards < 0 || c.Shards > MaxShards { // 0 counts as 1, for callers that do not set the field
-		errs = append(errs, fmt.Errorf("RELAY_SHARDS: %d is out of range: 1 to %d", c.Shards, MaxShards))
+	if c.Shards < 0 || c.Shards > shard.MaxCount { // 0 counts as 1, for callers that do not set the field
+		errs = append(errs, fmt.Errorf("RELAY_SHARDS: %d is out of range: 1 to %d", c.Shards, shard.MaxCount))
 	}
 	if c.MemoryLimit < MinMemoryLimit {
 		errs = append(errs, fmt.Errorf("RELAY_MEMORY_LIMIT: %v is too small: use 32MiB or more", c.MemoryLimit))

@@ -42,7 +42,7 @@ func New(o Options) (*Relay, error) {
 	o.Log = logonce.Scope(o.Log)
 
 	r := &Relay{cfg: o.Relay, log: o.Log, sampling: make(chan struct{}, 1)}
-	if !o.Member.OwnMonitoring {
+	if !o.Internal.OwnMonitoring {
 		r.monitorInto = o.Registry
 	}
 	if o.Registry == nil {
@@ -50,7 +50,7 @@ func New(o Options) (*Relay, error) {
 	}
 
 	r.metrics = newMetrics(o.Registry)
-	r.aborted, r.abort = context.WithCancel(panics.WithHandler(context.Background(), o.Member.OnPanic))
+	r.aborted, r.abort = context.WithCancel(panics.WithHandler(context.Background(), o.Internal.OnPanic))
 	o.Kafka.Transactional = o.Relay.Delivery == ExactlyOnce
 	o.Kafka.BufferBytes = o.windowBytes()
 	o.Kafka.ShortenTopicWaits = o.Relay.UsesDeadLetters() && o.Relay.PoisonScope == KeyScope
@@ -65,7 +65,7 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 
-	outbox.Temporary = o.Temporary
+	outbox.Temporary = o.Internal.Temporary
 	o.followPrimary(outbox)
 	outbox.Database.AfterConnect = r.auth.connected
 
@@ -78,10 +78,10 @@ func New(o Options) (*Relay, error) {
 	r.source.deadLetters.Discarded = r.metrics.discarded
 	r.partitions = newPartitionMonitor(o, r.source)
 
-	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling, DropsSlot: o.Relay.Mode == Auto}
+	target := o.monitorTarget(&r.source.outbox, r.source.slots)
 	target.Pool = r.host.queries
 	target.OnIgnored = r.source.poll.Shared.CountIgnored
-	if t := o.Member.Pooled; t != nil {
+	if t := o.Internal.Pooled; t != nil {
 		target.Pooled = t.Pool().Len
 	}
 
@@ -92,14 +92,14 @@ func New(o Options) (*Relay, error) {
 
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,
 		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, IsStandby: r.source.isStandby, Registry: o.Registry, Log: o.Log}
-	tasks.CopyPool = o.Member.Queries
-	tasks.RetentionPool = o.Member.Retention
+	tasks.CopyPool = o.Internal.Queries
+	tasks.RetentionPool = o.Internal.Retention
 
-	if t := o.Member.Pooled; t != nil {
+	if t := o.Internal.Pooled; t != nil {
 		tasks.Pooled = &maintenance.Pooled{Copying: t.Pool().Copying, HasNewDeadLetters: r.source.watchDeadLetters()}
 	}
 
-	if o.Temporary {
+	if o.Internal.Temporary {
 		tasks.DeadLetterTopic = "" // a temporary table has no dead letters
 	}
 	if !outbox.Shard.First() {
@@ -115,7 +115,7 @@ func New(o Options) (*Relay, error) {
 
 // followPrimary keeps the connections on the writable server. A supervisor probes for all its relays.
 func (o Options) followPrimary(outbox *table.Outbox) {
-	if shared := o.Member.Queries; shared != nil {
+	if shared := o.Internal.Queries; shared != nil {
 		shared.FollowWith(outbox.Database)
 	} else {
 		postgres.FollowPrimary(outbox.Database, cmp.Or(o.Log, slog.Default()))
@@ -124,8 +124,8 @@ func (o Options) followPrimary(outbox *table.Outbox) {
 
 // newHost selects the host, and sets r.sink to its producer.
 func (r *Relay) newHost(o Options) (*host, error) {
-	if t := o.Member.Pooled; t != nil {
-		return r.pooledHost(t, o.Member.Queries), nil
+	if t := o.Internal.Pooled; t != nil {
+		return r.pooledHost(t, o.Internal.Queries), nil
 	}
 	return r.dedicatedHost(o)
 }
@@ -133,8 +133,8 @@ func (r *Relay) newHost(o Options) (*host, error) {
 // newSources creates the sources that RELAY_MODE needs.
 func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Router) *sources {
 	h := r.host
-	pub := delivery.NewKafka(routes, r.sink, h.records, outbox.Program, o.Trace)
-	src := &sources{outbox: *outbox, slots: o.slots(outbox), routes: routes, producer: r.sink, pub: pub, host: h, member: o.Member,
+	pub := delivery.NewKafka(routes, r.sink, h.records, outbox.Program, o.Internal.Trace)
+	src := &sources{outbox: *outbox, slots: o.slots(outbox), routes: routes, producer: r.sink, pub: pub, host: h, member: o.Internal,
 		mode: o.Relay.Mode, retry: o.Replication.RetryInterval, existing: o.Relay.ExistingRows, log: o.Log,
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
@@ -148,7 +148,7 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 	}
 
 	var buffer *settle.DeadLetterBuffer // nil: the relay halts at a poison row
-	if o.Relay.UsesDeadLetters() && !o.Temporary {
+	if o.Relay.UsesDeadLetters() && !o.Internal.Temporary {
 		buffer = settle.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
 	}
 
@@ -164,16 +164,16 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 
 	src.isolation = delivery.NewIsolation(src.guarantee)
 
-	if o.Member.Verified {
+	if o.Internal.Verified {
 		src.fitness.problem.Store(nil)
 	}
 
 	src.tables = admission.NewTables(admission.Options{
 		Outbox: &src.outbox, Slots: src.slots, DeadLetters: src.deadLetters, Existing: src.existing, Relay: src, Log: o.Log,
-		Streams: src.mode != Polling, ExactlyOnce: src.guarantee.Transactional(), Discovered: o.Member.TableRemoved != nil,
+		Streams: src.mode != Polling, ExactlyOnce: src.guarantee.Transactional(), Discovered: o.Internal.TableRemoved != nil,
 	}, o.Registry)
 	var tables delivery.Tables = src.tables
-	if o.Temporary {
+	if o.Internal.Temporary {
 		tables = delivery.NoTables{}
 	}
 	src.shared = &delivery.Shared{
@@ -196,27 +196,26 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 // enableStreaming creates the controller of the slot and the source that streams from it.
 func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) {
 	s.lifecycle = slotlifecycle.New(slotlifecycle.Options{
-		Shared: s.shared, Names: s.slots.Names, ExistingRows: s.tables, TableRemoved: o.Member.TableRemoved, Registry: o.Registry,
+		Shared: s.shared, Names: s.slots.Names, ExistingRows: s.tables, TableRemoved: o.Internal.TableRemoved, Registry: o.Registry,
 		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: s.mode == Auto,
 	})
 	s.pub.ReportPolledTo(s.lifecycle.Polled())
 	s.wal = replication.New(replication.Options{
 		Config: o.Replication, Shared: s.shared, Lifecycle: s.lifecycle, Registry: o.Registry,
-		Sweep: o.Relay.SweepInterval, MaxUnsettled: o.unsettledRows(), SettleTimeout: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
+		Sweep: o.Relay.SweepInterval, MaxUnsettled: o.unsettledRows(), SettleTimeout: o.Relay.ShutdownTimeout / 2, SettleRows: o.Internal.SettleRows,
 		HeldBytes: o.heldBytes(), OnTakeoverRequest: onTakeoverRequest,
 	})
 }
 
-// setup returns the settings from which package setup builds the outbox.
-func (o Options) setup() (setup.Settings, error) {
-	id, err := o.shardID()
-	return setup.Settings{
-		Database: o.Database, URLFile: o.URLFile, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish, Router: o.Router,
-		Slot: o.Replication.Slot, Publication: o.Replication.Publication, MessagePrefix: o.Replication.MessagePrefix,
-		Shard: id, OID: o.Member.TableOID, Program: table.Program(o.Member.Program), Dial: o.Dial, KeepDeadLetters: o.Relay.KeepDeadLetters,
-		RowLimit: o.Kafka.RowLimit(), Encoded: o.Kafka.Schemas.URL != "", Partitioner: string(o.Kafka.Partitioner),
-		PublishExisting: o.Relay.ExistingRows == admission.PublishRows,
-	}, err
+// setup returns the settings of the relay's shard.
+func (o Options) setup() (settings setup.Settings, err error) {
+	settings = Admin(o).Setup()
+	settings.Shard, err = o.shardID()
+	return settings, err
+}
+
+func (o Options) monitorTarget(t *table.Outbox, slots *slot.Manager) monitor.Target {
+	return monitor.Target{Outbox: *t, Slot: slots, PollingOnly: o.Relay.Mode == Polling, DropsSlot: o.Relay.Mode == Auto}
 }
 
 // newOutbox returns the table without the router's columns, and a manager for reading its slot.

@@ -7,10 +7,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/polling"
 	"walrelay/postgres"
+	"walrelay/relay/control"
 	"walrelay/replication"
 	"walrelay/router"
 	"walrelay/sink"
@@ -30,18 +30,13 @@ type Options struct {
 	Log         *slog.Logger          // nil selects slog.Default()
 	Dial        postgres.DialFunc     // optional dialer for PostgreSQL
 	KafkaOpts   []kgo.Opt             // optional; [sink.New] ignores or refuses those that would break the order of events
-	Trace       delivery.Trace        // optional
-	SettleRows  int                   // rows per UPDATE or DELETE in WAL mode; 0 selects the default
-	Temporary   bool                  // the table is temporary: use no state table and no dead letters
-
-	// MemoryShares is the number of relays among which Relay.MemoryLimit is divided; 0 means 1.
-	MemoryShares int
-
-	Member Member // optional
 
 	// Shard is the shard that this relay publishes, from 1 to Relay.Shards, or 0 without shards.
 	// Every shard needs a relay of its own.
 	Shard int
+
+	// Internal is unsupported: leave it zero.
+	Internal control.Options
 }
 
 // DefaultOptions returns the defaults of the walrelay command, without reading the environment.

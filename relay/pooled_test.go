@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/postgres"
+	"walrelay/relay/control"
 	"walrelay/test/pgfake"
 	"walrelay/test/pgfake/memnet"
 )
@@ -99,11 +100,11 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 		defer queries.CloseIdle()
 
 		close(assigned)
-		o.Member = Member{Queries: queries, Retention: queries, Workers: 1, Assigned: assigned, TableOID: tableOID, TableRemoved: func() bool { return false }}
-		workers, err := NewPool(o)
+		o.Internal = control.Options{Queries: queries, Retention: queries, Workers: 1, Assigned: assigned, TableOID: tableOID, TableRemoved: func() bool { return false }}
+		workers, err := Admin(o).NewPool()
 		must(err)
 		o.Registry = nil
-		o.Member.Pooled = workers.Add(tableOID, o.Replication.Publication)
+		o.Internal.Pooled = workers.Add(tableOID, o.Replication.Publication)
 		r, err := New(o)
 		must(err)
 		poolCtx, stopPool := context.WithCancel(t.Context())

@@ -10,8 +10,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
-	"walrelay/postgres/shard"
-	"walrelay/postgres/table"
 	"walrelay/relay/admission"
 	"walrelay/relay/monitor"
 )
@@ -87,34 +85,4 @@ func (s *sources) resumeToDo() []monitor.ToDo {
 		return nil
 	}
 	return []monitor.ToDo{{Text: "The relay would exit after resume: " + refusal.Reason, Command: cmp.Or(refusal.Remedy, s.outbox.Command("doctor"))}}
-}
-
-// CheckResume returns the *FatalError with which a relay with these options would refuse the rows that are
-// pending at its first start, in any shard. It needs no running relay, and changes no row of the outbox.
-func CheckResume(ctx context.Context, o Options) error {
-	for _, id := range shard.All(o.Relay.Shards) {
-		o.Shard = id.Index
-		outbox, slots, err := newOutbox(o)
-		if err != nil {
-			return err
-		}
-
-		err = outbox.WithConn(ctx, func(conn *pgx.Conn, info table.Info) error {
-			if o.Relay.Mode != Polling { // a first start that finds a slot streams from it
-				status, err := slots.Status(ctx, conn)
-				if err != nil {
-					return err
-				}
-				if status.Slot {
-					return nil
-				}
-			}
-			_, err := admission.CheckFirstStart(ctx, conn, outbox, info, o.Relay.ExistingRows)
-			return err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -246,19 +246,3 @@ func (s *sources) borrow(ctx context.Context, pool *postgres.Pool, f func(*pgx.C
 	}
 	return pool.With(ctx, f)
 }
-
-// Verification reports whether the relay has checked its table and privileges, by publishing or as a
-// standby, and returns the problem that it found.
-func (r *Relay) Verification() (done bool, problem error) {
-	if err := r.source.fitness.err(); err != errUnverified {
-		return true, err
-	}
-	return false, nil
-}
-
-// CanPublish reports whether the relay should be given work, or keep it: it reaches Kafka, it can
-// connect to PostgreSQL, and as a standby it has verified its table and privileges.
-func (r *Relay) CanPublish() bool {
-	src := r.source
-	return r.ReachesKafka() && !src.fitness.disconnected.Load() && (!src.view().Standby || src.fitness.err() == nil)
-}

@@ -22,7 +22,7 @@ func (o Options) processWindowBytes() int64 {
 }
 
 // share returns this relay's part of a process-wide budget.
-func (o Options) share(bytes int64) int64 { return bytes / int64(max(1, o.MemoryShares)) }
+func (o Options) share(bytes int64) int64 { return bytes / int64(max(1, o.Internal.MemoryShares)) }
 
 // windowBytes returns the memory for this relay's records in flight.
 func (o Options) windowBytes() int64 {

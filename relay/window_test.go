@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"walrelay/internal/size"
+	"walrelay/relay/control"
 )
 
 func TestWindowBytes(t *testing.T) {
@@ -15,7 +16,7 @@ func TestWindowBytes(t *testing.T) {
 		{32 << 20, 0, 1 << 20}, {64 << 20, 1, 10 << 20}, {256 << 20, 1, 64 << 20}, {4 << 30, 1, 64 << 20},
 		{80 << 20, 2, 7424 << 10}, {32 << 20, 100, 256 << 10},
 	} {
-		o := Options{Relay: Config{MemoryLimit: c.limit}, MemoryShares: c.shares}
+		o := Options{Relay: Config{MemoryLimit: c.limit}, Internal: control.Options{MemoryShares: c.shares}}
 		if got := o.windowBytes(); got != c.want {
 			t.Errorf("%v in %d shares: %d, want %d", c.limit, c.shares, got, c.want)
 		}

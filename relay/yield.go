@@ -30,7 +30,7 @@ const (
 	probeTimeout  = 5 * time.Second // plus yieldInterval, well within leader.IdleTimeout
 	yieldPause    = 3 * time.Second // gives the standby several attempts at the lock
 
-	unassignedInterval = 5 * time.Second // between the probes of a relay that waits for Member.Assigned
+	unassignedInterval = 5 * time.Second // between the probes of a relay that waits for Options.Internal.Assigned
 )
 
 var errYielded = &delivery.RestartError{Reason: delivery.ReasonYielded, Text: "Kafka is unreachable from this relay: yielded to a standby that can reach it"}
@@ -47,7 +47,7 @@ type yieldState struct {
 // onRequest reports whether this standby offers to take over.
 func (r *Relay) onRequest() bool {
 	r.yield.requested.Store(true)
-	return r.yield.reachesAll.Load() && r.CanPublish()
+	return r.yield.reachesAll.Load() && Supervised{r}.CanPublish()
 }
 
 // beginTerm returns a context that is cancelled if the relay yields before the next call.
@@ -82,12 +82,12 @@ func (r *Relay) awaitSuccessor(ctx context.Context) bool {
 // contacts neither server while the relay is assigned and all relays are healthy.
 func (r *Relay) monitorKafka(ctx context.Context) {
 	interval := yieldInterval
-	if r.source.member.unassigned() {
+	if r.source.member.Unassigned() {
 		interval = 0 // it is no candidate before the first probe
 	}
 
 	for timing.Sleep(ctx, interval) == nil {
-		unassigned := r.source.member.unassigned()
+		unassigned := r.source.member.Unassigned()
 		requested := r.yield.requested.Swap(false)
 
 		// Every broker must respond to an unassigned relay once, or a replica that lost its work because it

@@ -71,9 +71,9 @@ func NewSingle(cfg config.Config, o Options) (*Process, error) {
 	options := cfg.RelayOptions()
 	options.Registry = reg
 	options.Log = o.Log
-	options.Trace = o.Trace
-	options.Member.OwnMonitoring = true
-	options.Temporary = o.Trace != nil // the table of walrelay compare needs no state or dead letters
+	options.Internal.Trace = o.Trace
+	options.Internal.OwnMonitoring = true
+	options.Internal.Temporary = o.Trace != nil // the table of walrelay compare needs no state or dead letters
 
 	r, err := relay.New(options)
 	if err != nil {

@@ -12,9 +12,6 @@ import (
 	"walrelay/postgres/leader"
 )
 
-// PingInterval is how often the advisory lock is verified, also while waiting for Kafka.
-const PingInterval = leader.PingInterval
-
 // errUnverified wraps the error of LockedConn.VerifyLock.
 var errUnverified = errors.New("ping PostgreSQL")
 
@@ -30,7 +27,7 @@ type LockedConn struct {
 
 // Ping keeps the connection alive, verifies the advisory lock and renews the lease.
 func (c *LockedConn) Ping(ctx context.Context) error {
-	ctx, done := context.WithTimeout(ctx, PingInterval)
+	ctx, done := context.WithTimeout(ctx, leader.PingInterval)
 	defer done()
 
 	requested := time.Now()
@@ -53,9 +50,9 @@ func (c *LockedConn) Ping(ctx context.Context) error {
 	return nil
 }
 
-// PingIfDue calls Ping if the lock was last verified PingInterval ago.
+// PingIfDue calls Ping if the lock was last verified leader.PingInterval ago.
 func (c *LockedConn) PingIfDue(ctx context.Context) error {
-	if time.Since(c.VerifiedAt) < PingInterval {
+	if time.Since(c.VerifiedAt) < leader.PingInterval {
 		return nil
 	}
 	return c.Ping(ctx)
@@ -73,5 +70,5 @@ func (c *LockedConn) renewLease(requested time.Time) {
 // verified records that the advisory lock was held at the given time or later.
 func (c *LockedConn) verified(at time.Time) {
 	c.VerifiedAt = at
-	c.Table.Lease.Renew(at, PingInterval, leader.IdleTimeout)
+	c.Table.Lease.Renew(at, leader.PingInterval, leader.IdleTimeout)
 }

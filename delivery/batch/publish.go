@@ -10,6 +10,7 @@ import (
 	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/leader"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/statement"
 	"walrelay/postgres/table"
@@ -177,15 +178,15 @@ func (p *Publisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch) fun
 			return errDeferred
 		}
 
-		// If the producer still has no room after PingInterval, a pooled table leaves the rest of its batch to a
+		// If the producer still has no room after leader.PingInterval, a pooled table leaves the rest of its batch to a
 		// later poll. That frees the batch's memory for the other tables, and lets this one apply a pause or a retry.
-		if also != nil && time.Since(began) >= PingInterval && statement.IsShared(p.Conn.Conn) {
+		if also != nil && time.Since(began) >= leader.PingInterval && statement.IsShared(p.Conn.Conn) {
 			b.deferred = true
 			return errDeferred
 		}
 
 		// Exactly-once cannot queue the records of an unavailable topic, so it defers the batch to apply a pause.
-		if also != nil && p.table.Guarantee.Transactional() && b.rowWait() >= PingInterval {
+		if also != nil && p.table.Guarantee.Transactional() && b.rowWait() >= leader.PingInterval {
 			b.deferred = true
 			b.Waited = true
 			return errDeferred

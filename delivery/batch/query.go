@@ -16,6 +16,7 @@ import (
 	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/leader"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/statement"
 	"walrelay/postgres/table"
@@ -234,7 +235,7 @@ func (r *Reader) Read(ctx context.Context, filter []byte) (b *Batch, err error) 
 	r.Took = time.Since(began)
 	r.Conn.renewLease(began)
 
-	if r.Took >= PingInterval {
+	if r.Took >= leader.PingInterval {
 		if err := r.Conn.Ping(ctx); err != nil {
 			return nil, err
 		}
@@ -343,8 +344,8 @@ func (t *Table) byteLimit() int64 { return t.MaxBytes - t.slowBy }
 // cannot be verified during a transfer, and a long transfer hits the statement timeout.
 func (t *Table) adaptByteLimit(bytes int, took time.Duration) {
 	limit := 2 * t.byteLimit()
-	if took > PingInterval {
-		limit = int64(float64(bytes) * float64(PingInterval/2) / float64(took))
+	if took > leader.PingInterval {
+		limit = int64(float64(bytes) * float64(leader.PingInterval/2) / float64(took))
 	}
 	t.slowBy = t.MaxBytes - max(1, min(limit, t.MaxBytes))
 }

@@ -3,15 +3,17 @@ package batch
 import (
 	"testing"
 	"time"
+
+	"walrelay/postgres/leader"
 )
 
 // Polls shrink on a slow connection, so that the lock can be verified between them, and grow back
 // to the configured size on a fast one.
 func TestBatchSizeAdaptsToBandwidth(t *testing.T) {
 	s := &Table{MaxBytes: 8 << 20}
-	s.adaptByteLimit(8<<20, 4*PingInterval)
+	s.adaptByteLimit(8<<20, 4*leader.PingInterval)
 	if want := int64(1 << 20); s.byteLimit() != want {
-		t.Errorf("after 8 MiB in %v: limit = %d bytes, want %d (transferred in half of %v)", 4*PingInterval, s.byteLimit(), want, PingInterval)
+		t.Errorf("after 8 MiB in %v: limit = %d bytes, want %d (transferred in half of %v)", 4*leader.PingInterval, s.byteLimit(), want, leader.PingInterval)
 	}
 
 	for range 5 {

@@ -10,6 +10,7 @@ import (
 	"walrelay/delivery"
 	"walrelay/delivery/batch"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/leader"
 	"walrelay/postgres/table"
 )
 
@@ -64,7 +65,7 @@ func (rt *Retrier) routeRange(ctx context.Context, reader *batch.Reader, routing
 		if err != nil {
 			return err
 		}
-		if len(routes) > 0 || time.Since(conn.VerifiedAt) >= batch.PingInterval {
+		if len(routes) > 0 || time.Since(conn.VerifiedAt) >= leader.PingInterval {
 			if err := conn.Ping(ctx); err != nil {
 				return err
 			}

@@ -26,7 +26,7 @@ func Command(pipeline, command string) string {
 var needsPipeline = regexp.MustCompile(`\bwalrelay (migrate|slot|pause|resume|dead-letter|audit|replay|reshard|inspect)\b`)
 
 // Hints adds --pipeline to the commands that require it, in the output of a command or a status.
-// A running relay writes its own advice with relay.Member.Program.
+// A running relay writes its own advice with control.Options.Program.
 func Hints(pipeline, message string) string {
 	return needsPipeline.ReplaceAllStringFunc(message, func(command string) string {
 		return Program(pipeline) + strings.TrimPrefix(command, "walrelay")

@@ -10,6 +10,7 @@ import (
 
 	"walrelay/delivery"
 	"walrelay/relay"
+	"walrelay/relay/control"
 )
 
 // panicTimeout is how long a relay may take to stop after a panic. If the panic left a mutex
@@ -18,7 +19,7 @@ const panicTimeout = time.Minute
 
 // instance is one run of a relay. A restart or a handover replaces it, which resets the counters.
 type instance struct {
-	relay    *relay.Relay // nil for the health entry of a watcher
+	relay    relay.Supervised // nil for the health entry of a watcher
 	registry *prometheus.Registry
 
 	assigned chan struct{} // closed by assign
@@ -63,28 +64,28 @@ func (p *Pipeline) newInstance() (err error) {
 	o := p.Settings.RelayOptions()
 	o.Log = p.log
 	o.Relay.MemoryLimit = p.group.memory
-	o.MemoryShares = p.group.shares
 	o.Kafka.TopicCounter = p.group.limiter
 	in.registry, o.Registry = p.newRegistry()
-	o.Member = relay.Member{Assigned: in.assigned, Queries: p.db.queries, Retention: p.db.retention, OnPanic: func(err error, stack []byte) {
+	o.Internal = control.Options{Assigned: in.assigned, Queries: p.db.queries, Retention: p.db.retention, OnPanic: func(err error, stack []byte) {
 		onPanic(err)
 		in.relay.Abort()
 		p.log.Error("relay panicked", "error", err, "stack", string(stack))
 	}}
-	o.Member.Program = Program(p.Settings.Name)
-	o.Member.Pooled = p.pooled
-	o.Member.OwnMonitoring = true
+	o.Internal.MemoryShares = p.group.shares
+	o.Internal.Program = Program(p.Settings.Name)
+	o.Internal.Pooled = p.pooled
+	o.Internal.OwnMonitoring = true
 
 	if previous != nil && p.pool != nil && p.failure.Load() == nil { // a handover of many tables needs no new verification
 		done, problem := previous.relay.Verification()
-		o.Member.Verified = done && problem == nil
+		o.Internal.Verified = done && problem == nil
 	}
 	if p.Settings.TableOID != 0 {
-		o.Member.TableOID = p.Settings.TableOID
-		o.Member.TableRemoved = p.tableRemoved
+		o.Internal.TableOID = p.Settings.TableOID
+		o.Internal.TableRemoved = p.tableRemoved
 	}
 
-	in.relay, err = relay.New(o)
+	in.relay.Relay, err = relay.New(o)
 	if err == nil {
 		p.current.Store(in)
 	}

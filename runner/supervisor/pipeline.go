@@ -168,7 +168,7 @@ func (p *Pipeline) Ready() error {
 	switch failure, unavailable := p.failure.Load(), p.db.unavailable.Load(); {
 	case failure != nil:
 		return errors.New(failure.Text)
-	case in.relay == nil || !p.placed.Load() && unavailable == nil:
+	case in.relay.Relay == nil || !p.placed.Load() && unavailable == nil:
 		return errors.New("starting")
 	case unavailable != nil && !in.active():
 		return *unavailable
@@ -184,7 +184,7 @@ func (p *Pipeline) Ready() error {
 // Status returns the status of the relay, with the phase "failed" if the pipeline has failed.
 func (p *Pipeline) Status() (s relay.Status) {
 	s.Table = p.Settings.Config.Outbox.Table
-	if r := p.current.Load().relay; r != nil {
+	if r := p.current.Load().relay; r.Relay != nil {
 		s = r.Status()
 	}
 	if err := p.Ready(); err != nil {

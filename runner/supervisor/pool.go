@@ -40,14 +40,14 @@ func (w *watcher) ensurePool() (*tablePool, error) {
 	o := w.template.RelayOptions()
 	o.Log = w.health.log
 	o.Relay.MemoryLimit = g.memory
-	o.MemoryShares = g.shares
+	o.Internal.MemoryShares = g.shares
 	o.Kafka.TopicCounter = g.limiter
 	o.Registry = prometheus.WrapRegistererWith(w.health.labels(), p.registry)
-	o.Member.Queries = w.health.db.queries
-	o.Member.Workers = w.template.Config.Pipelines.PoolWorkers
+	o.Internal.Queries = w.health.db.queries
+	o.Internal.Workers = w.template.Config.Pipelines.PoolWorkers
 
 	var err error
-	p.Pool, err = relay.NewPool(o)
+	p.Pool, err = relay.Admin(o).NewPool()
 	if err != nil {
 		return nil, err
 	}

@@ -40,7 +40,7 @@ func (p *Pipeline) blocksReplica() bool {
 		return true
 	}
 
-	if r := p.current.Load().relay; r != nil && errors.As(r.Ready(), new(state.ShardCountError)) {
+	if r := p.current.Load().relay; r.Relay != nil && errors.As(r.Ready(), new(state.ShardCountError)) {
 		return true
 	}
 

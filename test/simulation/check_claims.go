@@ -7,7 +7,7 @@ import (
 	"walrelay/test/pgfake"
 )
 
-// checkClaims verifies what the relays have reported through relay.Trace, on which other checks rely: PostgreSQL has sent
+// checkClaims verifies what the relays have reported through delivery.Trace, on which other checks rely: PostgreSQL has sent
 // each event to the process by the reported route, and a read_committed consumer sees each acknowledged record.
 func (w *world) checkClaims(byID map[outbox.EventID]*expected) {
 	for _, e := range byID {

@@ -16,6 +16,7 @@ import (
 	"walrelay/postgres/setup"
 	"walrelay/postgres/shard"
 	"walrelay/relay"
+	"walrelay/relay/control"
 )
 
 // Pooling is whether a process that qualifies runs its table in a pool, as with OUTBOX_TABLES.
@@ -51,32 +52,32 @@ type tablePool struct {
 }
 
 // joinPool creates the process's pool, and returns the outbox's place in it.
-func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
+func (p *process) joinPool(o relay.Options, how Pooling) (control.Options, error) {
 	outbox, err := setup.Outbox(setup.Settings{Database: o.Database, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish, Dial: o.Dial})
 	if err != nil {
-		return relay.Member{}, err
+		return control.Options{}, err
 	}
 
 	t := &tablePool{queries: postgres.NewPool(outbox.Database, 2), retention: postgres.NewPool(outbox.Database, 1)}
 	o.Registry = prometheus.NewRegistry()
-	o.Member.Queries = t.queries
+	o.Internal.Queries = t.queries
 	if how == WokenPool {
 		o.Relay.Mode = relay.Auto
 	}
 
-	o.Member.Workers = pool.DefaultWorkers
+	o.Internal.Workers = pool.DefaultWorkers
 	if p.w.plan.Setup.Tenants > 0 {
-		o.Member.Workers = 1
+		o.Internal.Workers = 1
 	}
 
-	t.Pool, err = relay.NewPool(o)
+	t.Pool, err = relay.Admin(o).NewPool()
 	if err != nil {
-		return relay.Member{}, err
+		return control.Options{}, err
 	}
 
 	t.outbox = t.Add(tableOID, o.Replication.Publication)
 	var placeholders []*pool.Table // they fill the other workers
-	for i := range uint32(o.Member.Workers - 1) {
+	for i := range uint32(o.Internal.Workers - 1) {
 		placeholders = append(placeholders, t.Add(1+i, ""))
 	}
 
@@ -95,7 +96,7 @@ func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
 	p.w.mu.Unlock()
 	assigned := make(chan struct{})
 	close(assigned) // as if no replica were a candidate: the advisory lock decides
-	return relay.Member{Assigned: assigned, Queries: t.queries, Retention: t.retention, TableOID: tableOID, Pooled: t.outbox}, nil
+	return control.Options{Assigned: assigned, Queries: t.queries, Retention: t.retention, TableOID: tableOID, Pooled: t.outbox}, nil
 }
 
 // runPooled runs the relay and its pool as the command does: the pool outlives the relay, and its

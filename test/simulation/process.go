@@ -174,8 +174,6 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 			kgo.Dialer(w.kafkaNet.From(p.host)),
 			kgo.WithHooks(hook{l: w.ledger, process: p}),
 		},
-		Trace:      hook{l: w.ledger, process: p},
-		SettleRows: setup.Settle,
 	}
 
 	p.settings = *w.settings.Load()
@@ -197,16 +195,18 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 
 	var err error
 	if how := setup.pooling(w.plan.Seed, p.n); how != NoPool {
-		o.Member, err = p.joinPool(o, how)
+		o.Internal, err = p.joinPool(o, how)
 		if err != nil {
 			return nil, nil, err
 		}
 	}
 
+	o.Internal.Trace = hook{l: w.ledger, process: p}
+	o.Internal.SettleRows = setup.Settle
 	p.options = o
 	p.metrics = prometheus.NewRegistry()
 	o.Registry = p.metrics
-	o.Member.OwnMonitoring = true // pgfake cannot answer the monitor
+	o.Internal.OwnMonitoring = true // pgfake cannot answer the monitor
 	p.relay, err = relay.New(o)
 	if err != nil {
 		return nil, nil, err

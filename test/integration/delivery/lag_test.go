@@ -48,7 +48,7 @@ func TestTimestampColumnInAnotherTimeZone(t *testing.T) {
 	f.DB.Exec(t, "ALTER TABLE outbox ALTER created_at TYPE timestamp; ALTER DATABASE "+f.DB.Name+" SET timezone = 'Asia/Tokyo'")
 	insertCreatedAt(t, f, 1, "now() AT TIME ZONE 'UTC' - interval '10 minutes'")
 	f.DB.Exec(t, "CHECKPOINT")
-	s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
+	s, err := relay.Admin(f.Config(t).RelayOptions()).Peek(t.Context())
 	if err != nil || s.Oldest == nil || *s.Oldest < 600 || *s.Oldest > 3600 {
 		t.Errorf("want a lag of 10 minutes: %+v, %v", s.Backlog, err)
 	}
@@ -98,7 +98,7 @@ func TestFailedQueriesDoNotHideTheLag(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
+	s, err := relay.Admin(f.Config(t).RelayOptions()).Peek(t.Context())
 	if err != nil || s.Pending == nil || *s.Pending != 1234 || !strings.Contains(fmt.Sprint(s.ToDo), "incomplete: count dead letters") {
 		t.Errorf("with a locked dead-letter table: %+v, %v, %v", s.Backlog, s.ToDo, err)
 	}

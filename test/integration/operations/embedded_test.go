@@ -12,11 +12,12 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"walrelay/relay"
+	"walrelay/relay/control"
 	"walrelay/test/integration/fixture"
 )
 
 // embedded makes the fixture's relay one of an outside program.
-func embedded(o *relay.Options) { o.Member = relay.Member{} }
+func embedded(o *relay.Options) { o.Internal = control.Options{} }
 
 func exports(t *testing.T, r *fixture.Relay, name string) bool {
 	t.Helper()

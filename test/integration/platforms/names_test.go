@@ -83,7 +83,7 @@ func TestTransactionsBeyond32Bits(t *testing.T) {
 	// A row's xmin has 32 bits too. The lag depends on whether it precedes the latest checkpoint.
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, created_at) VALUES ('Order', '1', 'created', now() - interval '1 day')")
 	for _, old := range []bool{false, true} {
-		s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
+		s, err := relay.Admin(f.Config(t).RelayOptions()).Peek(t.Context())
 		if err != nil || s.Oldest == nil || (*s.Oldest > 3600) != old {
 			t.Errorf("the row precedes the checkpoint: %v; got %+v, %v", old, s.Backlog, err)
 		}

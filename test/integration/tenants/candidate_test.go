@@ -28,7 +28,7 @@ func TestCandidateMustReachEveryBroker(t *testing.T) {
 	f.Setenv("KAFKA_BROKERS", brokers[0])
 
 	r := f.Relay(t, func(o *relay.Options) {
-		o.Member.Assigned = make(chan struct{})
+		o.Internal.Assigned = make(chan struct{})
 		o.KafkaOpts = append(o.KafkaOpts, kgo.Dialer(func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if addr == brokers[1] && !repaired.Load() {
 				refused.Store(true)
@@ -38,11 +38,12 @@ func TestCandidateMustReachEveryBroker(t *testing.T) {
 		}))
 	})
 	fixture.Await(t, "the relay has tried the second broker", refused.Load)
-	if r.ReachesKafka() {
+	supervised := relay.Supervised{Relay: r.Relay}
+	if supervised.ReachesKafka() {
 		t.Error("a relay that reaches only one of two brokers is a candidate")
 	}
 
 	repaired.Store(true)
-	fixture.Await(t, "the relay is a candidate", r.ReachesKafka)
+	fixture.Await(t, "the relay is a candidate", supervised.ReachesKafka)
 	r.Stop(t)
 }

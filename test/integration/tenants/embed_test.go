@@ -38,7 +38,7 @@ func TestMemoryShareLimitsBytesInFlight(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
 	kafka := harness.NewProxy(t)
-	r := f.Relay(t, f.KafkaThrough(kafka), func(o *relay.Options) { o.MemoryShares = 8 }).Ready(t)
+	r := f.Relay(t, f.KafkaThrough(kafka), func(o *relay.Options) { o.Internal.MemoryShares = 8 }).Ready(t)
 	fixture.Await(t, "streaming", func() bool { return r.Status().Phase == "streaming" })
 
 	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', '1', 'Created', to_jsonb(repeat('x', 10000))"

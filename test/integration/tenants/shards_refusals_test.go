@@ -34,7 +34,7 @@ func TestReshardRequiresTheSettingsOfTheRelays(t *testing.T) {
 		command(t, f, 0, "now has "+count, "reshard", count)
 	}
 
-	s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
+	s, err := relay.Admin(f.Config(t).RelayOptions()).Peek(t.Context())
 	if err != nil || len(s.ToDo) != 1 || !strings.HasPrefix(s.ToDo[0].Command, "export RELAY_SHARDS=3") {
 		t.Errorf("with the old count: got the actions %v and %v, want only the new setting", s.ToDo, err)
 	}

@@ -233,7 +233,7 @@ func resumeWarning(ctx context.Context, cfg config.Config) string {
 	ctx, done := context.WithTimeout(ctx, resumeCheckTimeout)
 	defer done()
 
-	refusal, refused := errors.AsType[*relay.FatalError](relay.CheckResume(ctx, cfg.RelayOptions()))
+	refusal, refused := errors.AsType[*relay.FatalError](relay.Admin(cfg.RelayOptions()).CheckResume(ctx))
 	if !refused {
 		return ""
 	}

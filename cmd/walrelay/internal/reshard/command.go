@@ -15,11 +15,13 @@ import (
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
+	"walrelay/postgres/shard"
 	"walrelay/relay"
 )
 
 func Command() *cobra.Command {
-	var to relay.ReshardOptions
+	var count int
+	var fromTable bool
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:         "reshard count",
@@ -38,10 +40,10 @@ With the current count, it only drops unused slots and creates or corrects the p
   walrelay reshard 1   # remove the shards, for example before a downgrade`,
 		Args: func(_ *cobra.Command, args []string) (err error) {
 			if len(args) == 1 {
-				to.Count, err = strconv.Atoi(args[0])
+				count, err = strconv.Atoi(args[0])
 			}
-			if err != nil || to.Count < 1 || to.Count > relay.MaxShards {
-				return cli.Usagef("walrelay reshard takes one argument: the new number of shards, from 1 to %d", relay.MaxShards)
+			if err != nil || count < 1 || count > shard.MaxCount {
+				return cli.Usagef("walrelay reshard takes one argument: the new number of shards, from 1 to %d", shard.MaxCount)
 			}
 			if timeout <= 0 {
 				return cli.Usagef("--timeout must be positive, such as 10m")
@@ -68,23 +70,23 @@ With the current count, it only drops unused slots and creates or corrects the p
 			o := cfg.RelayOptions()
 			o.Log = cli.NewLogger(config.Log{}, cmd.ErrOrStderr())
 
-			previous, err := relay.Reshard(ctx, o, to)
+			previous, err := relay.Admin(o).Reshard(ctx, count, fromTable)
 			if err != nil {
 				return err
 			}
 
 			verb := "now has"
-			if previous == to.Count {
+			if previous == count {
 				verb = "already has"
 			}
 
 			_, err = fmt.Fprintf(cmd.OutOrStdout(), "table %s %s %s: only relays with RELAY_SHARDS=%d publish it\n",
-				cfg.Outbox.Table, verb, printer.Count(to.Count, "shard"), to.Count)
+				cfg.Outbox.Table, verb, printer.Count(count, "shard"), count)
 			return err
 		},
 	}
 
-	cmd.Flags().BoolVar(&to.FromTable, "from-table", false, "start from the pending rows; needs no running relay and no free slots")
+	cmd.Flags().BoolVar(&fromTable, "from-table", false, "start from the pending rows; needs no running relay and no free slots")
 	cmd.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "cancel the change after this long")
 	return cmd
 }

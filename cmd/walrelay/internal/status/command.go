@@ -223,7 +223,7 @@ func peek(ctx context.Context, of config.Pipeline, version string) (s status.Rep
 
 	s = status.NewReport(of)
 	s.Version = version
-	peeked, err := relay.Peek(ctx, of.RelayOptions())
+	peeked, err := relay.Admin(of.RelayOptions()).Peek(ctx)
 	if err != nil {
 		peeked.Reason = err.Error()
 	}

@@ -1,0 +1,25 @@
+package relay
+
+// Supervised is unsupported: it adds what the walrelay command needs to distribute work among relays.
+type Supervised struct{ *Relay }
+
+// ReachesKafka reports whether Kafka responded when the relay last contacted it. It is also
+// false for a leader that has lost some of the brokers, and for an unassigned relay that has not
+// reached all of them yet.
+func (r Supervised) ReachesKafka() bool { return r.host.reachesKafka() }
+
+// Verification reports whether the relay has checked its table and privileges, by publishing or as a
+// standby, and returns the problem that it found.
+func (r Supervised) Verification() (done bool, problem error) {
+	if err := r.source.fitness.err(); err != errUnverified {
+		return true, err
+	}
+	return false, nil
+}
+
+// CanPublish reports whether the relay should be given work, or keep it: it reaches Kafka, it can
+// connect to PostgreSQL, and as a standby it has verified its table and privileges.
+func (r Supervised) CanPublish() bool {
+	src := r.source
+	return r.ReachesKafka() && !src.fitness.disconnected.Load() && (!src.view().Standby || src.fitness.err() == nil)
+}
