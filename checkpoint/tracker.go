@@ -1,6 +1,5 @@
-// Package checkpoint tracks the relay's progress. A Tracker computes the LSN that may be confirmed
-// to PostgreSQL (the watermark), a Settler updates the outbox table, and Saved is the checkpoint
-// record of exactly-once delivery.
+// Package checkpoint decides which LSN may be confirmed to PostgreSQL. A Tracker computes it (the watermark),
+// and a Record is the checkpoint of exactly-once delivery. Users may rely only on AfterPublish and its values.
 //
 // A row is resolved once Kafka has acknowledged it or its dead letter is written. To settle a row
 // is to mark it as published or delete it. A session is one run of a source (streaming or polling)
@@ -8,9 +7,6 @@
 //
 // The tracker does no I/O and has no clock, goroutine or logger. It only compares LSNs that the
 // server sent, and never computes one.
-//
-// Outside programs need only AfterPublish, its values and Row. The other exports serve the relay
-// itself.
 package checkpoint
 
 import (

@@ -1,5 +1,5 @@
 // Package delivery takes a row from either source, streaming or polling, to Kafka or the
-// dead-letter table. It reaches Kafka only through the Publisher interface.
+// dead-letter table. It reaches Kafka only through the Publisher interface. Users may not rely on this package.
 package delivery
 
 import (

@@ -1,8 +1,6 @@
 // Package migrations renders and applies walrelay's SQL: the outbox table, its publication, the
 // relay's own tables, the SQL functions and a least-privilege role. Object names follow
-// OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION.
-//
-// All exports except those with Unsafe or Emitter in their name are meant for outside programs.
+// OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. Users may rely only on Options and Up.
 package migrations
 
 import (

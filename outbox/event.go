@@ -1,7 +1,4 @@
-// Package outbox describes the outbox table and its events, and appends events to it.
-//
-// The exports are meant for outside programs, except Event.KeyUnread, Event.TopicUnread and
-// Event.Zone.
+// Package outbox describes the outbox table and its events, and appends events to it. Users may rely on all of it.
 package outbox
 
 import (

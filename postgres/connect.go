@@ -1,5 +1,5 @@
 // Package postgres opens connections with fixed session settings, applies statement timeouts, and
-// classifies errors. It knows nothing about the outbox.
+// classifies errors. It knows nothing about the outbox. Users may not rely on this package.
 package postgres
 
 import (

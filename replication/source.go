@@ -1,6 +1,6 @@
 // Package replication streams the inserts of an outbox table from a logical replication slot, in
 // commit order. It confirms an LSN to PostgreSQL once all earlier rows are published and settled.
-// To settle a row is to mark it as published or delete it.
+// To settle a row is to mark it as published or delete it. Users may rely only on Config.
 //
 // A Source lasts for the whole process and runs one session at a time. A session has two
 // goroutines. The stream goroutine owns the replication connection. The settle goroutine owns the
@@ -9,8 +9,6 @@
 //
 // The slot belongs to package slotlifecycle. A session gets it from there, ready to be streamed from, and
 // never creates, drops or replaces it.
-//
-// Outside programs need only Config. The other exports serve the relay itself.
 package replication
 
 import (

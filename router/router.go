@@ -1,9 +1,7 @@
 // Package router converts outbox events to Kafka records: topic, key, value and headers.
+// Users may rely only on Config.
 //
 // It is deterministic, and uses no I/O, clock, goroutine or logger.
-//
-// Outside programs need only Config and the types of its fields. The other exports serve the relay
-// itself.
 package router
 
 import (

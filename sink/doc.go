@@ -1,11 +1,9 @@
 // Package sink publishes records to Kafka and reports the result of each.
+// Users may rely only on Config, and on the types and values of its settings.
 //
 // Every record that Produce accepts is reported once: as acknowledged by all in-sync replicas, or
 // as failed. Records with the same key reach their partition in the order of the Produce calls.
 // Predictable broker rejections are detected before the record is sent.
-//
-// Outside programs need only Config and the types of its fields. The other exports serve the relay
-// itself.
 //
 // # Goroutines
 //

@@ -1,3 +1,5 @@
+// Package batch publishes and settles rows that are read from a table in batches: by polling, by a copy, or by a retry of dead letters.
+// Users may not rely on this package.
 package batch
 
 import (

@@ -1,4 +1,5 @@
 // Package retry works on the dead letters of one outbox, for polling and streaming sessions alike.
+// Users may not rely on this package.
 //
 // At the start of a session, Retrier.Run purges expired dead letters, applies discard requests, corrects the stored topics
 // and keys, publishes the dead letters that nothing blocks, and loads what the session must know about the others. It can

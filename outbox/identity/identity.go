@@ -1,5 +1,5 @@
 // Package identity defines what makes two Kafka records the same event, in every record format.
-// The router writes the headers named here; the audit and the inbox read them.
+// The router writes the headers named here; the audit and the inbox read them. Users may not rely on this package.
 //
 // A UUID identifies an event by itself. Any other id, such as a row id, is unique only within its
 // outbox, so the relay adds SourceHeader to such records.

@@ -1,5 +1,5 @@
 // Package pool lets the polling relays of many tables share a few PostgreSQL connections and Kafka
-// producers.
+// producers. Users may not rely on this package.
 //
 // Each table belongs to a worker, which has one connection and one producer. A table runs an ordinary
 // polling session, whose advisory lock stays on the worker's connection. It may use the connection, and

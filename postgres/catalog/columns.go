@@ -1,4 +1,4 @@
-// Package catalog reads table definitions from PostgreSQL's system catalogues.
+// Package catalog reads table definitions from PostgreSQL's system catalogues. Users may not rely on this package.
 package catalog
 
 import (

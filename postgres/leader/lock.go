@@ -1,4 +1,5 @@
 // Package leader elects the one relay that may publish an outbox table, using an advisory lock.
+// Users may not rely on this package.
 package leader
 
 import (

@@ -1,5 +1,5 @@
 // Package pgbugs lists the bugs in logical decoding that minor releases of PostgreSQL have fixed, according to its
-// release notes. A version is a server_version_num, such as 160008.
+// release notes. A version is a server_version_num, such as 160008. Users may not rely on this package.
 package pgbugs
 
 import "fmt"

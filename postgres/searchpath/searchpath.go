@@ -1,4 +1,5 @@
 // Package searchpath keeps the functions and operators of an application out of walrelay's statements.
+// Users may not rely on this package.
 //
 // Whoever can create a function or an operator in a schema on the search_path can overload a built-in
 // one, and so run code as the role of any statement that uses the name. Every session therefore

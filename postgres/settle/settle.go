@@ -1,3 +1,5 @@
+// Package settle marks published rows or deletes them, and writes dead letters in the same statement.
+// Users may not rely on this package.
 package settle
 
 import (

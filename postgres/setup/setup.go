@@ -1,5 +1,6 @@
 // Package setup builds the table.Outbox that the settings describe. The relay and every command get
 // theirs here, so that they agree on the table's rows, its slot and its publication.
+// Users may not rely on this package.
 package setup
 
 import (

@@ -1,5 +1,5 @@
 // Package shard identifies the parts into which RELAY_SHARDS splits an outbox table. Its names and
-// its hash are stored in PostgreSQL and Kafka, so they must never change.
+// its hash are stored in PostgreSQL and Kafka, so they must never change. Users may not rely on this package.
 package shard
 
 import (

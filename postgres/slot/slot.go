@@ -1,5 +1,5 @@
 // Package slot owns the replication slot and the publication: their names, state, validation and
-// creation. Apply is the only function that drops or advances a slot.
+// creation. Apply is the only function that drops or advances a slot. Users may not rely on this package.
 package slot
 
 import (

@@ -1,5 +1,5 @@
 // Package state owns walrelay_state: the phase of the switch from polling to streaming, the
-// progress of the stream, pauses, the slot record and the last WAL gap.
+// progress of the stream, pauses, the slot record and the last WAL gap. Users may not rely on this package.
 package state
 
 import (

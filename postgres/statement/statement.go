@@ -1,6 +1,6 @@
 // Package statement hides from a session whether its connection is its own, or is shared by the
 // sessions of many tables. It handles what would otherwise stay on the connection: settings and
-// prepared statements.
+// prepared statements. Users may not rely on this package.
 package statement
 
 import (

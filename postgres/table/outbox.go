@@ -1,6 +1,6 @@
 // Package table models the outbox table: how its rows are identified, ordered, recognised as pending
 // and marked as published, and whether the relay's role may do that. Outbox holds the settings, and
-// Info what they mean for the table as the catalog describes it.
+// Info what they mean for the table as the catalog describes it. Users may not rely on this package.
 package table
 
 import (

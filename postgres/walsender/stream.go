@@ -1,6 +1,6 @@
 // Package walsender is the client side of PostgreSQL's streaming replication protocol. It frames
 // the server's messages, reassembles transactions that were sent in progress, and sends standby status
-// updates. It does not decode rows.
+// updates. It does not decode rows. Users may not rely on this package.
 package walsender
 
 import (

@@ -1,5 +1,6 @@
 // Package admission decides whether a session may publish: it checks the relay's own tables, the shard count,
 // the stored settings, the message prefix and the rows that exist at the first start.
+// Users may not rely on this package.
 package admission
 
 import (

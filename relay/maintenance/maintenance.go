@@ -1,6 +1,6 @@
 // Package maintenance runs the leader's background tasks on separate connections: deleting rows
 // after OUTBOX_RETENTION, managing daily partitions, and copying dead letters to
-// RELAY_DEAD_LETTER_TOPIC. A slow or retrying task does not delay publishing.
+// RELAY_DEAD_LETTER_TOPIC. A slow or retrying task does not delay publishing. Users may not rely on this package.
 package maintenance
 
 import (

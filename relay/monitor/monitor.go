@@ -1,6 +1,6 @@
 // Package monitor derives the metrics, readiness and status of a relay from two inputs: a Snapshot
 // of the relay's memory and a periodic sample of PostgreSQL. Requests are answered from memory, so
-// they do not block while PostgreSQL or Kafka is unavailable.
+// they do not block while PostgreSQL or Kafka is unavailable. Users may not rely on this package.
 package monitor
 
 import (

@@ -1,5 +1,5 @@
 // Package reshard changes the number of shards of an outbox table while writers continue. It
-// publishes nothing itself.
+// publishes nothing itself. Users may not rely on this package.
 //
 // One transaction switches the count, while the table's advisory lock keeps every relay out. If the
 // old shards stream, they first publish exactly the transactions that committed before a chosen

@@ -1,6 +1,6 @@
 // Package slotlifecycle owns the replication slot of an outbox. It creates, guards and replaces the slot,
 // reports the WAL that the slot fails to deliver, and hands the table over between polling and
-// streaming. Package replication only reads from the slot that it is given.
+// streaming. Package replication only reads from the slot that it is given. Users may not rely on this package.
 //
 // A [Controller] lasts for the process. A streaming session gets a [Start] from it, which carries out
 // the result of [Plan], and keeps a [Watcher] and an [Overlap] while it streams. While no session

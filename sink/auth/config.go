@@ -1,7 +1,8 @@
 // Package auth secures the connections to Kafka with TLS and SASL: certificates, passwords, Kerberos, OAuth and
 // Amazon MSK's IAM. It reloads credentials as they are rotated, and explains failures.
+// Users may not rely on this package.
 //
-// Its settings correspond to the types of the same names in package sink, which document them.
+// Package sink exports its settings under the same names.
 package auth
 
 import (

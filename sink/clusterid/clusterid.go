@@ -1,5 +1,5 @@
 // Package clusterid detects bootstrap brokers that belong to different Kafka clusters. A client takes its metadata
-// from any of them, so it would send some records to each cluster.
+// from any of them, so it would send some records to each cluster. Users may not rely on this package.
 package clusterid
 
 import (

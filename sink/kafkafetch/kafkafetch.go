@@ -1,4 +1,4 @@
-// Package kafkafetch adapts the fetch requests that bypass franz-go's consumer.
+// Package kafkafetch adapts the fetch requests that bypass franz-go's consumer. Users may not rely on this package.
 package kafkafetch
 
 import (

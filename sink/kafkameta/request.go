@@ -1,4 +1,4 @@
-// Package kafkameta builds Kafka's metadata requests.
+// Package kafkameta builds Kafka's metadata requests. Users may not rely on this package.
 package kafkameta
 
 import "github.com/twmb/franz-go/pkg/kmsg"

@@ -1,3 +1,5 @@
+// Package registry finds and compiles the schemas of a Confluent-compatible schema registry.
+// Users may not rely on this package.
 package registry
 
 import (

@@ -1,4 +1,4 @@
-// Package seeds keeps a franz-go client away from bootstrap addresses that hang.
+// Package seeds keeps a franz-go client away from bootstrap addresses that hang. Users may not rely on this package.
 //
 // franz-go sends every few lookups to one of those addresses, even while it knows working brokers, and waits ten seconds
 // for each. A Selector therefore probes all addresses when one keeps the client waiting. If others respond, it removes

@@ -1,5 +1,6 @@
 // Package topicdelay records which topics have a lasting problem that can delay other topics, and describes them to
 // the operator. The sink notes the problems, and the relay's status and log report them. Nothing here affects delivery.
+// Users may not rely on this package.
 package topicdelay
 
 import (

@@ -1,5 +1,5 @@
 // Package writesql builds the SQL with which settle.Settler writes dead letters in the statement
-// that settles their rows. It is separate from deadletter, which imports checkpoint.
+// that settles their rows. It is separate from deadletter, which imports settle. Users may not rely on this package.
 package writesql
 
 import (

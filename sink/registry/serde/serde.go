@@ -1,4 +1,4 @@
-// Package serde converts JSON payloads to Avro and Protobuf.
+// Package serde converts JSON payloads to Avro and Protobuf. Users may not rely on this package.
 //
 // A schema is compiled to a tree of functions that read JSON text and write the binary encoding
 // in one pass, without building intermediate values.
