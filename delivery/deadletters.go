@@ -95,10 +95,10 @@ func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 			columns = d.Buffer.Columns()
 		}
 		advice := renameAdvice(err, columns)
-		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: cmp.Or(advice, why), mayBeRenamed: advice != ""}
+		return &PoisonError{Row: row, Position: at, Err: err, haltReason: cmp.Or(advice, why), mayBeRenamed: advice != ""}
 	}
 	if !on {
-		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: why}
+		return &PoisonError{Row: row, Position: at, Err: err, haltReason: why}
 	}
 
 	deadLetter := CauseOf(err)
@@ -244,20 +244,20 @@ func CauseOf(err error) settle.DeadLetter {
 	return deadLetter
 }
 
-// RowGoneError returns the error for a row that cannot be dead-lettered, because the application
+// rowGoneError returns the error for a row that cannot be dead-lettered, because the application
 // has deleted it and its WAL record was too large to buffer.
-func (d *DeadLetters) RowGoneError(row checkpoint.Row) error {
+func (d *DeadLetters) rowGoneError(row checkpoint.Row) error {
 	deadLetter := d.Buffer.Get(row)
 	why := deadLetter.Err
 	switch deadLetter.Reason {
 	case settle.Blocked:
 		why = "an earlier row with the same key and topic is dead-lettered"
 	case settle.Paused:
-		why = (&PausedError{Topic: deadLetter.Topic, Program: d.Program}).Error()
+		why = (&PausedError{Topic: deadLetter.Topic, program: d.Program}).Error()
 	}
 
 	return &PoisonError{Row: row, Position: deadLetter.Position, Err: errors.New(why),
-		HaltReason: "the application has deleted the row, and it is too large to rebuild from the WAL"}
+		haltReason: "the application has deleted the row, and it is too large to rebuild from the WAL"}
 }
 
 // PoisonTotal returns the number of poison rows since the process started, whether or not their dead letters were stored.

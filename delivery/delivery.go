@@ -99,12 +99,12 @@ type Publisher interface {
 	FreeBytes() int64
 	// Revalidate keeps cached schemas and topic limits from rejecting events until they are reloaded.
 	Revalidate()
-	Queue
+	queue
 }
 
-// Queue holds the events of missing or unauthorised topics while other topics continue. They count
+// queue holds the events of missing or unauthorised topics while other topics continue. They count
 // as in flight for up to KAFKA_UNKNOWN_TOPIC_WAIT, unless they are recalled.
-type Queue interface {
+type queue interface {
 	// Waiting returns the number of queued events by topic, or nil if there are none.
 	Waiting() map[string]int
 	// DiscardQueued removes the queued events and returns their number. They were never sent, and their

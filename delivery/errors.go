@@ -15,10 +15,10 @@ type PoisonError struct {
 	Row        checkpoint.Row
 	Position   outbox.Position
 	Err        error
-	HaltReason string // why the row was not dead-lettered; empty if halting is configured
+	haltReason string // why the row was not dead-lettered; empty if halting is configured
 	Remedy     string // command that discards the event; set by the source's CheckDiscarded
 
-	mayBeRenamed bool // the row lacks a column that identifies it, and HaltReason advises undoing a rename
+	mayBeRenamed bool // the row lacks a column that identifies it, and haltReason advises undoing a rename
 }
 
 func (e *PoisonError) Error() string {
@@ -34,12 +34,12 @@ func (e *PoisonError) Error() string {
 	}
 	if errors.Is(e.Err, ErrPayloadUnknown) {
 		text += "; copy the payload to that column"
-		if e.HaltReason == "" {
+		if e.haltReason == "" {
 			text += ", or " + unknownPayloadAdvice
 		}
 	}
-	if e.HaltReason != "" {
-		text += "; it could not be dead-lettered: " + e.HaltReason
+	if e.haltReason != "" {
+		text += "; it could not be dead-lettered: " + e.haltReason
 	}
 	if e.Remedy == "" {
 		return text
@@ -92,23 +92,23 @@ const unknownPayloadAdvice = "set RELAY_ON_POISON=dead-letter (with RELAY_AFTER_
 // PausedError rejects an event because its topic is paused.
 type PausedError struct {
 	Topic   string
-	Program table.Program
+	program table.Program
 }
 
 func (e *PausedError) Error() string {
-	return "topic " + e.Topic + " is paused: " + e.Program.Command("resume --topic "+e.Topic)
+	return "topic " + e.Topic + " is paused: " + e.program.Command("resume --topic "+e.Topic)
 }
 
 // DeadLetter returns the topic and the error code.
 func (e *PausedError) DeadLetter() (topic, code string) { return e.Topic, "paused" }
 
 // TooLargeError rejects a row that is too large to read into memory.
-type TooLargeError struct{ Bytes, Limit int } // Bytes is 0 if unknown
+type TooLargeError struct{ bytes, Limit int } // Bytes is 0 if unknown
 
 func (e *TooLargeError) Error() string {
 	size := "payload and headers have"
-	if e.Bytes > 0 {
-		size = fmt.Sprintf("the row has %d bytes,", e.Bytes)
+	if e.bytes > 0 {
+		size = fmt.Sprintf("the row has %d bytes,", e.bytes)
 	}
 	return fmt.Sprintf("%s more than the limit of %d (four times KAFKA_MAX_MESSAGE_BYTES)", size, e.Limit)
 }

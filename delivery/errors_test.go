@@ -14,7 +14,7 @@ import (
 )
 
 func TestUnknownPayloadThatCannotBeDeadLettered(t *testing.T) {
-	halt := &PoisonError{Err: ErrPayloadUnknown, HaltReason: "permission denied"}
+	halt := &PoisonError{Err: ErrPayloadUnknown, haltReason: "permission denied"}
 
 	want := "; copy the payload to that column; it could not be dead-lettered: permission denied"
 	if got := halt.Error(); !strings.HasSuffix(got, want) {

@@ -99,7 +99,7 @@ func (p *Kafka) produce(ev *outbox.Event, e *sink.Entry, token uint64, to Acker)
 		return err
 	}
 	if slices.Contains(p.paused, e.Record.Topic) {
-		return &PausedError{Topic: strings.Clone(e.Record.Topic), Program: p.program}
+		return &PausedError{Topic: strings.Clone(e.Record.Topic), program: p.program}
 	}
 
 	err := p.sink.Produce(e, to, token)

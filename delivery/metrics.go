@@ -13,7 +13,7 @@ type Counts struct {
 type Metrics struct {
 	Received prometheus.Counter
 	Settled  prometheus.Counter
-	Removed  prometheus.Counter
+	removed  prometheus.Counter
 	Ignored  prometheus.Counter
 }
 
@@ -31,7 +31,7 @@ func NewMetrics(reg prometheus.Registerer, view func() View) Metrics {
 			Name: "walrelay_rows_received_total", Help: "Outbox rows read from PostgreSQL and produced to Kafka."}),
 		Settled: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_rows_settled_total", Help: "Rows marked as published or deleted, including rows that already were."}),
-		Removed: prometheus.NewCounter(prometheus.CounterOpts{
+		removed: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_rows_removed_total", Help: "Published rows that the application deleted before the relay could mark or delete them."}),
 		Ignored: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_rows_ignored_total", Help: "New rows that were not published, because they were not pending. A lower bound while polling."}),
@@ -47,7 +47,7 @@ func NewMetrics(reg prometheus.Registerer, view func() View) Metrics {
 		})
 	}
 
-	reg.MustRegister(m.Received, m.Settled, m.Removed, m.Ignored,
+	reg.MustRegister(m.Received, m.Settled, m.removed, m.Ignored,
 		gauge("walrelay_rows_in_flight", "Rows produced to Kafka and not yet acknowledged.", func(v View) float64 { return float64(v.InFlight) }),
 		gauge("walrelay_bytes_in_flight", "Bytes of the rows in flight.", func(v View) float64 { return float64(v.Bytes) }),
 		gauge("walrelay_rows_unsettled", "Rows acknowledged by Kafka and not yet marked or deleted.", func(v View) float64 { return float64(v.Unsettled) }),

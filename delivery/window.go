@@ -60,7 +60,7 @@ func (w *Window) CheckPublishable(ev *outbox.Event, row checkpoint.Row, fault er
 	case fault != nil:
 		return fault
 	case ev.Size > w.Shared.RowLimit:
-		return &TooLargeError{Bytes: ev.Size, Limit: w.Shared.RowLimit}
+		return &TooLargeError{bytes: ev.Size, Limit: w.Shared.RowLimit}
 	}
 	return w.Shared.DeadLetters.Buffer.Rejection(row)
 }
@@ -261,7 +261,7 @@ func (s *Shared) HandleOutcome(p checkpoint.Pending, outcome settle.Outcome, exi
 		return false, nil
 	case settle.RowGone:
 		if p.XID != 0 {
-			return false, s.DeadLetters.RowGoneError(p.Row)
+			return false, s.DeadLetters.rowGoneError(p.Row)
 		}
 		s.removed(p.Row) // a polled row that is deleted counts as discarded
 	case settle.Removed:
@@ -274,7 +274,7 @@ func (s *Shared) HandleOutcome(p checkpoint.Pending, outcome settle.Outcome, exi
 
 // removed counts a row that the application has deleted.
 func (s *Shared) removed(row checkpoint.Row) {
-	s.Metrics.Removed.Inc()
+	s.Metrics.removed.Inc()
 	s.WarnOfRemoved(row)
 }
 

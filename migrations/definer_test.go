@@ -195,7 +195,7 @@ func TestScriptsIgnoreOverloads(t *testing.T) {
 	}
 
 	for _, m := range all {
-		if m.Version == functionsVersion {
+		if m.version == functionsVersion {
 			exec(t, conn, m.SQL)
 		}
 	}

@@ -120,7 +120,7 @@ func loadEmit(o Options, pairs []string) (Migration, error) {
 	m, err := load(appendFile, strings.NewReplacer(slices.Concat(emitPlaceholders(o), pairs)...), "messages") // the first pair for a placeholder wins
 	sum := sha256.Sum256([]byte(m.SQL))
 	m.Name = emitName
-	m.Checksum = hex.EncodeToString(sum[:])
+	m.checksum = hex.EncodeToString(sum[:])
 	return m, err
 }
 

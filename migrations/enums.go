@@ -85,7 +85,7 @@ func canConvertEnums(ctx context.Context, conn *pgx.Conn, o Options) (bool, erro
 
 // convertEnums tries the conversion if the step is that of the dead-letter table, and notes the result in it.
 func convertEnums(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
-	if step.Version != deadLetterVersion {
+	if step.version != deadLetterVersion {
 		return step, nil
 	}
 	if needed, err := needsEnumConversion(ctx, conn, o); !needed {

@@ -72,7 +72,7 @@ end;`, relaxLockTimeout, sql))
 
 // describeHeadersCheck returns a note if the step is that of the table, and the table has the strict check.
 func describeHeadersCheck(ctx context.Context, conn *pgx.Conn, o Options, step Step) ([]string, error) {
-	if step.Version != tableVersion {
+	if step.version != tableVersion {
 		return nil, nil
 	}
 
@@ -89,7 +89,7 @@ func describeHeadersCheck(ctx context.Context, conn *pgx.Conn, o Options, step S
 // relaxHeadersCheck replaces the strict check of a table that Up has created, and returns a note on the result. The relay
 // works with either check, so a busy table or a role that does not own it is no error.
 func relaxHeadersCheck(ctx context.Context, conn *pgx.Conn, o Options, step Step) ([]string, error) {
-	if step.Version != tableVersion || step.State != Applied {
+	if step.version != tableVersion || step.State != Applied {
 		return describeHeadersCheck(ctx, conn, o, step)
 	}
 

@@ -103,12 +103,12 @@ type Options struct {
 
 // Migration is one rendered SQL file.
 type Migration struct {
-	Version  int
+	version  int
 	Name     string // "0001_outbox"
 	Makes    string // what it creates, such as "table public.outbox"; a key in walrelay_migrations
 	SQL      string
-	Optional bool   // applied only if the options select it
-	Checksum string // SHA-256 of the file with its placeholders, as first released if it is numbered; for outbox_emit, of SQL
+	optional bool   // applied only if the options select it
+	checksum string // SHA-256 of the file with its placeholders, as first released if it is numbered; for outbox_emit, of SQL
 }
 
 // placeholders returns placeholder and value pairs for strings.NewReplacer. Columns and names
@@ -248,14 +248,14 @@ func All(o Options) ([]Migration, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read migration %s: %w", name, err)
 		}
-		if m.Version != len(all)+1 {
+		if m.version != len(all)+1 {
 			return nil, fmt.Errorf("migration %s: number %d was expected", name, len(all)+1)
 		}
 		if name == plainFile && o.HOT {
 			m.SQL += fill.Replace(hotLayout)
 		}
 
-		m.Checksum = cmp.Or(releasedChecksums[name], m.Checksum)
+		m.checksum = cmp.Or(releasedChecksums[name], m.checksum)
 		all = append(all, m)
 	}
 
@@ -265,7 +265,7 @@ func All(o Options) ([]Migration, error) {
 
 // wants reports whether the options select a migration.
 func (o Options) wants(m Migration) bool {
-	return !m.Optional || m.Name == emitName || o.unsafe.has(m) || m.Version == notifyVersion && o.Notify || m.Version == functionsVersion && o.Functions
+	return !m.optional || m.Name == emitName || o.unsafe.has(m) || m.version == notifyVersion && o.Notify || m.version == functionsVersion && o.Functions
 }
 
 // load renders a file. The conditions select among its conditional lines (see filterLines).
@@ -311,9 +311,9 @@ func render(name, source string, fill *strings.Replacer) (_ Migration, err error
 
 	sum := sha256.Sum256([]byte(source))
 	return Migration{
-		Version: version, Name: strings.TrimSuffix(path.Base(name), ".sql"), Makes: makes, SQL: text,
-		Optional: version == notifyVersion || version == functionsVersion,
-		Checksum: hex.EncodeToString(sum[:]),
+		version: version, Name: strings.TrimSuffix(path.Base(name), ".sql"), Makes: makes, SQL: text,
+		optional: version == notifyVersion || version == functionsVersion,
+		checksum: hex.EncodeToString(sum[:]),
 	}, nil
 }
 

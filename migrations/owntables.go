@@ -47,7 +47,7 @@ func create(ctx context.Context, conn *pgx.Conn, o Options, versions ...int) (er
 
 	sql := "/* walrelay:create-table */ select pg_advisory_xact_lock(" + lockKey(literal(o.Table.Schema)) + ");\n"
 	for _, m := range all {
-		if slices.Contains(versions, m.Version) {
+		if slices.Contains(versions, m.version) {
 			sql += m.SQL
 		}
 	}
@@ -61,7 +61,7 @@ func create(ctx context.Context, conn *pgx.Conn, o Options, versions ...int) (er
 
 // planRefusal refuses the migrations of the dead-letter table if a table of the service has its name.
 func planRefusal(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
-	if !slices.Contains([]int{deadLetterVersion, deadLetterRestVersion, deadLetterIndexVersion}, step.Version) {
+	if !slices.Contains([]int{deadLetterVersion, deadLetterRestVersion, deadLetterIndexVersion}, step.version) {
 		return step, nil
 	}
 
@@ -75,7 +75,7 @@ func planRefusal(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Ste
 	}
 
 	step.refusal = relay.NameTakenError()
-	if step.Version == deadLetterVersion {
+	if step.version == deadLetterVersion {
 		step.Notes = append(step.Notes, step.refusal.Error())
 	}
 	return step, nil
@@ -91,13 +91,13 @@ func lockKey(schema string) string {
 // An ORM can drop all of the relay's tables, and leave only the publication. But if that also sends updates, it has
 // probably been taken over from Debezium, and proves nothing.
 func wasInstalled(ctx context.Context, conn *pgx.Conn, o Options, info table.Info, before []Step) bool {
-	published := slices.ContainsFunc(before, func(s Step) bool { return s.Version == publicationVersion && (s.State != Pending || s.repairs) })
+	published := slices.ContainsFunc(before, func(s Step) bool { return s.version == publicationVersion && (s.State != Pending || s.repairs) })
 	if !published {
 		return false
 	}
 
 	hadDeadLetters := slices.ContainsFunc(before, func(s Step) bool {
-		return s.Version == deadLetterVersion && (s.State != Pending || s.dropped || s.repairs)
+		return s.version == deadLetterVersion && (s.State != Pending || s.dropped || s.repairs)
 	})
 	if hadDeadLetters || state.HadRelay(ctx, conn, o.relay(conn), info) {
 		return true
@@ -112,9 +112,9 @@ func wasInstalled(ctx context.Context, conn *pgx.Conn, o Options, info table.Inf
 func droppedNotes(m Step) []string {
 	switch {
 	case m.repairs:
-	case m.Version == stateVersion:
+	case m.version == stateVersion:
 		return []string{"if this table was dropped, start no relay with RELAY_EXISTING_ROWS=skip, which would apply again and discard the pending events"}
-	case m.Version == deadLetterVersion:
+	case m.version == deadLetterVersion:
 		return []string{"if this table was dropped, the events that it held never reached Kafka: " +
 			"walrelay audit lists those still in the outbox, and with RELAY_AFTER_PUBLISH=mark, walrelay replay --event-id publishes them"}
 	}

@@ -52,7 +52,7 @@ func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (_ string, err
 			return "", s.refusal
 		case s.State == Pending:
 			missing = append(missing, s.Migration)
-		case s.Version == functionsVersion:
+		case s.version == functionsVersion:
 			note = installedFunctionsNote
 		}
 	}
@@ -94,7 +94,7 @@ const installedFunctionsNote = `-- The installed SQL functions are left unchange
 func blocks(o Options, all []Migration) []string {
 	var numbered, installers []string
 	for _, m := range all {
-		if m.Version == functionsVersion {
+		if m.version == functionsVersion {
 			installers = append(installers, "-- "+m.Name+"\n"+m.SQL)
 		} else {
 			numbered = append(numbered, "-- "+m.Name+"\n"+strings.TrimSpace(reuseEmptyPublication(o, m)))
@@ -127,7 +127,7 @@ end
 // The numbered files use unqualified names. The installers of functions pin the path themselves, after
 // they have read it.
 func executable(o Options, m Migration) string {
-	if m.Version == functionsVersion {
+	if m.version == functionsVersion {
 		return m.SQL
 	}
 	return searchpath.PinnedBlock(reuseEmptyPublication(o, m))
@@ -137,7 +137,7 @@ func executable(o Options, m Migration) string {
 // after a migration tool has dropped the schema, which leaves the publication empty. An existing publication with
 // tables may belong to another outbox and remains an error.
 func reuseEmptyPublication(o Options, m Migration) string {
-	if m.Version != publicationVersion {
+	if m.version != publicationVersion {
 		return m.SQL
 	}
 

@@ -156,12 +156,12 @@ func TestNumberedMigrationsKeepTheirEffect(t *testing.T) {
 			db := server.Database(t)
 			var current, released string
 			for _, m := range all {
-				if m.Version == functionsVersion {
+				if m.version == functionsVersion {
 					continue
 				}
 				original := loadReleased(t, m.Name+".sql", o)
-				if m.Checksum != original.Checksum || m.Makes != original.Makes {
-					t.Errorf("%s is recorded as %q with %s, want %q with %s", m.Name, m.Makes, m.Checksum, original.Makes, original.Checksum)
+				if m.checksum != original.checksum || m.Makes != original.Makes {
+					t.Errorf("%s is recorded as %q with %s, want %q with %s", m.Name, m.Makes, m.checksum, original.Makes, original.checksum)
 				}
 				current = current + m.SQL
 				released = released + exceptions.Replace(original.SQL)

@@ -19,7 +19,7 @@ func emptiedByRecreation(ctx context.Context, conn *pgx.Conn, o Options, m Migra
 		where p.pubname = $1 and not p.puballtables and not exists (select from pg_publication_rel r where r.prpubid = p.oid)
 			and not exists (select from pg_publication_tables t where t.pubname = p.pubname)
 			and a.attrelid = to_regclass($2) and a.attname = 'ctid' and h.version = $3 and h.makes = $4 and age(a.xmin) < age(h.xmin))`,
-		o.Publication, o.Table.SQL(), m.Version, m.Makes).Scan(&emptied)
+		o.Publication, o.Table.SQL(), m.version, m.Makes).Scan(&emptied)
 	if err != nil {
 		err = fmt.Errorf("look up the publication: %w", err)
 	}
@@ -53,7 +53,7 @@ func alteration(conn *pgx.Conn, o Options) slot.Alteration {
 // the database has no slot, because one can be created while the migration waits for its own lock.
 func lockForReuse(ctx context.Context, conn *pgx.Conn, o Options, m Migration) error {
 	locks := alteration(conn, o).Locks()
-	if m.Version != publicationVersion || len(locks) == 0 {
+	if m.version != publicationVersion || len(locks) == 0 {
 		return nil
 	}
 

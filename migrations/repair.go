@@ -15,7 +15,7 @@ import (
 // damaged. The step's SQL then repairs the object instead of creating it.
 func planRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
 	var shape catalog.Shape
-	switch step.Version {
+	switch step.version {
 	case publicationVersion:
 		return planPublicationRepair(ctx, conn, o, step)
 	case notifyVersion:

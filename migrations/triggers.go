@@ -93,7 +93,7 @@ func planNotifyRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step)
 		"{{.ReleasedChannel}}", literal(releasedChannel), "{{.SafeChannel}}", literal(safeChannel)).Replace(notifyRepairSQL)
 	step.State = Pending
 	step.SQL = block
-	step.Optional = false
+	step.optional = false
 	step.repairs = true
 	step.Notes = append(step.Notes, "replaces an operator in the trigger's function that another role could overload")
 	return step, nil

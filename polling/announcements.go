@@ -107,15 +107,15 @@ func (in *Inserts) Announce(xid uint32, inserted InsertedRow) (wake bool) {
 	return in.column != ""
 }
 
-// BeginPoll must precede each query.
-func (in *Inserts) BeginPoll() {
+// beginPoll must precede each query.
+func (in *Inserts) beginPoll() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.polls++
 }
 
-// Polled records a row that a poll has read.
-func (in *Inserts) Polled(id string) {
+// notePolled records a row that a poll has read.
+func (in *Inserts) notePolled(id string) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
@@ -143,9 +143,9 @@ func (in *Inserts) Unannounced() bool {
 	return len(in.polled) > 0 || in.overflow
 }
 
-// Unmatched returns the ids that were announced before the last poll and not read by it, and whether
+// unmatched returns the ids that were announced before the last poll and not read by it, and whether
 // Resolve is due. Call it only if that poll has left no pending row.
-func (in *Inserts) Unmatched() (ids []string, due bool) {
+func (in *Inserts) unmatched() (ids []string, due bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 

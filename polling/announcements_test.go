@@ -55,9 +55,9 @@ func TestInserts(t *testing.T) {
 				xid, _ := strconv.Atoi(args[1])
 				in.Announce(uint32(xid), func(column string) ([]byte, bool) { return values[column], true })
 			case "poll":
-				in.BeginPoll()
+				in.beginPoll()
 				for _, id := range args {
-					in.Polled(id)
+					in.notePolled(id)
 				}
 			case "forget":
 				in.Forget()
@@ -68,7 +68,7 @@ func TestInserts(t *testing.T) {
 				}
 
 				absent := map[string]bool{}
-				ids, _ := in.Unmatched()
+				ids, _ := in.unmatched()
 				for _, id := range ids {
 					absent[id] = slices.Contains(args[1:], id)
 				}
@@ -77,7 +77,7 @@ func TestInserts(t *testing.T) {
 				lost = append(lost, rows...)
 			}
 		}
-		if _, due := in.Unmatched(); !slices.Equal(lost, test.lost) || again != test.again || due != test.due {
+		if _, due := in.unmatched(); !slices.Equal(lost, test.lost) || again != test.again || due != test.due {
 			t.Errorf("%s: got lost %v, again %v, due %v; want %v, %v, %v", test.name, lost, again, due, test.lost, test.again, test.due)
 		}
 	}

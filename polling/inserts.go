@@ -37,7 +37,7 @@ type announcedRows struct {
 
 func (a announcedRows) Identify(ev *outbox.Event) checkpoint.Row {
 	row := a.RowHandler.Identify(ev)
-	a.inserts.Polled(row.ID())
+	a.inserts.notePolled(row.ID())
 	return row
 }
 
@@ -113,7 +113,7 @@ func (s *session) postponeIfLocked(began time.Time, err error) bool {
 // another poll may find them.
 func (s *session) resolveInserts(ctx context.Context) (again bool, err error) {
 	inserts := s.source.hosting.Inserts
-	ids, due := inserts.Unmatched()
+	ids, due := inserts.unmatched()
 	if !due || !s.source.hosting.Woken() {
 		return false, nil
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// ConnectError converts a connection failure to a single-line error. It is a FatalError if an
+// explainConnectError converts a connection failure to a single-line error. It is a FatalError if an
 // operator must fix the cause. Other errors can be retried.
-func ConnectError(cfg *pgx.ConnConfig, err error) error {
+func explainConnectError(cfg *pgx.ConnConfig, err error) error {
 	if fatal, ok := errors.AsType[*FatalError](err); ok {
 		return fatal // from the checks that run after connecting
 	}

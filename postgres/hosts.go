@@ -115,13 +115,13 @@ func (e notPreferredError) Unwrap() error { return e.error }
 // to the first available one, because some commands only read.
 func OrStandby(cfg *pgx.ConnConfig, connect func(*pgx.ConnConfig) (*pgx.Conn, error)) (*pgx.Conn, error) {
 	conn, err := connect(cfg.Copy())
-	if err != nil && errors.As(ConnectError(cfg, err), new(notPreferredError)) {
+	if err != nil && errors.As(explainConnectError(cfg, err), new(notPreferredError)) {
 		anyServer := cfg.Copy()
 		anyServer.ValidateConnect = nil
 		conn, err = connect(anyServer)
 	}
 	if err != nil {
-		return nil, ConnectError(cfg, err)
+		return nil, explainConnectError(cfg, err)
 	}
 	return conn, nil
 }

@@ -53,7 +53,7 @@ func ReconnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout
 	}
 
 	conn, err := pgconn.ConnectConfig(ctx, cfg)
-	if err != nil && IsAuthenticationFailure(ConnectError(db, err)) {
+	if err != nil && IsAuthenticationFailure(explainConnectError(db, err)) {
 		// The password may have been rotated since the caller opened its SQL connection.
 		sql, sqlErr := Connect(ctx, db, 0)
 		if sqlErr != nil {
@@ -78,7 +78,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
-		return ConnectError(db, err)
+		return explainConnectError(db, err)
 	}
 
 	switch pg.Code {
@@ -110,7 +110,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 		}
 	}
 
-	return ConnectError(db, err)
+	return explainConnectError(db, err)
 }
 
 // ReplicationCommandError explains the failure of the first replication command. A proxy that drops

@@ -21,11 +21,11 @@ import (
 // markingScope returns the scope of a session with the default settings, whose relay may have seen the application delete a row.
 func markingScope(deletes bool) (*scope, *checkpoint.Tracker) {
 	names := slot.NewNames("walrelay", "walrelay")
-	src := &Source{Outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
-	shared := &delivery.Shared{Outbox: &src.Outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
+	src := &Source{outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
+	shared := &delivery.Shared{Outbox: &src.outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
 	src.lifecycle = slotlifecycle.New(slotlifecycle.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
 	src.lifecycle.ObserveDeletes(deletes)
-	x := &scope{source: src, outbox: &src.Outbox, shared: shared, admission: delivery.Admission{HasState: true}}
+	x := &scope{source: src, outbox: &src.outbox, shared: shared, admission: delivery.Admission{HasState: true}}
 	return x, checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})
 }
 

@@ -120,7 +120,7 @@ func (s *session) staysListed(r *streamedRow) bool {
 func (s *session) warnOfZeroTime() {
 	if source := s.source; !source.warnedZero && s.decoder.HasZeroPublishedAt() && s.info.Model.SkipsZeroTime() {
 		source.warnedZero = true
-		source.Outbox.WarnOfZeroTime(source.Shared.Log, s.info)
+		source.outbox.WarnOfZeroTime(source.shared.Log, s.info)
 	}
 }
 

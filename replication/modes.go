@@ -5,10 +5,10 @@ import "walrelay/checkpoint"
 // These properties depend on the delivery guarantee, the presence of walrelay_state and RELAY_AFTER_PUBLISH.
 
 // settles reports whether published rows are marked or deleted. Controller.WALOnly tells whether the table can replace the slot.
-func (src *Source) settles() bool { return src.Outbox.AfterPublish != checkpoint.Keep }
+func (src *Source) settles() bool { return src.outbox.AfterPublish != checkpoint.Keep }
 
 // deletes reports whether published rows are removed.
-func (src *Source) deletes() bool { return src.Outbox.AfterPublish == checkpoint.Delete }
+func (src *Source) deletes() bool { return src.outbox.AfterPublish == checkpoint.Delete }
 
 // persistsProgress reports whether progress is stored, in PostgreSQL or on Kafka. If not, the
 // tracker remembers as many published rows as it can hold, so that this process can skip them if

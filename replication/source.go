@@ -52,8 +52,8 @@ type Options struct {
 // Source streams one table and carries the resume state from one session to the next.
 type Source struct {
 	cfg               Config
-	Outbox            table.Outbox
-	Shared            *delivery.Shared
+	outbox            table.Outbox
+	shared            *delivery.Shared
 	lifecycle         *slotlifecycle.Controller
 	stateTable        state.Table
 	metrics           *metrics
@@ -108,7 +108,7 @@ const (
 // New returns a Source without connecting.
 func New(o Options) *Source {
 	src := &Source{
-		cfg: o.Config, Outbox: *o.Shared.Outbox, Shared: o.Shared, lifecycle: o.Lifecycle, stateTable: state.For(o.Shared.Outbox),
+		cfg: o.Config, outbox: *o.Shared.Outbox, shared: o.Shared, lifecycle: o.Lifecycle, stateTable: state.For(o.Shared.Outbox),
 		onTakeoverRequest: o.OnTakeoverRequest,
 		sweep:             o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}
@@ -123,7 +123,7 @@ func New(o Options) *Source {
 // so, later sessions skip the event. It also sets p.Remedy to the statement that discards the
 // event.
 func (src *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (bool, error) {
-	discarded, discard, err := src.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+	discarded, discard, err := src.outbox.CheckDiscarded(ctx, p.Row, p.Err)
 	streamed := p.Position.LSN != 0
 	hasStatement := discard != table.Discard{}
 	remedy := discard.Remedy()
@@ -142,7 +142,7 @@ func (src *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) 
 		}
 
 		remedy = postgres.ShowSQL("%sSELECT pg_catalog.pg_replication_slot_advance('%s', pg_lsn '%s' + 1)",
-			discard.SQL, src.Outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN)) + "which discards the rest of its transaction too"
+			discard.SQL, src.outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN)) + "which discards the rest of its transaction too"
 	}
 
 	p.Remedy = remedy

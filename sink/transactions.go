@@ -53,7 +53,7 @@ type transactions struct {
 	drained     chan struct{} // signaled when inFlight reaches 0
 	errs        chan error    // the transaction's first failure
 	last        struct {      // the last entry that was committed
-		to    Saver
+		to    checkpointSaver
 		token uint64
 	}
 	committedAt time.Time         // when the last transaction was committed
@@ -61,9 +61,9 @@ type transactions struct {
 	encoded     []byte
 }
 
-// A Saver is an Acker that can compute the checkpoint from which to resume after a record. token is
+// A checkpointSaver is an Acker that can compute the checkpoint from which to resume after a record. token is
 // the value that was passed to Produce with that record.
-type Saver interface {
+type checkpointSaver interface {
 	Acker
 	Save(token uint64, to *checkpoint.Record)
 }
@@ -214,7 +214,7 @@ func (txs *transactions) transact(ctx context.Context) {
 		txs.metrics.committed.Add(1)
 		txs.metrics.seconds.Observe(time.Since(began).Seconds())
 		last := txs.open[len(txs.open)-1]
-		txs.last.to = last.acker.(Saver)
+		txs.last.to = last.acker.(checkpointSaver)
 		txs.last.token = last.token
 	}
 
@@ -358,7 +358,7 @@ func (txs *transactions) onResult(err error) {
 // commit writes the checkpoint and commits the transaction.
 func (txs *transactions) commit(ctx context.Context) error {
 	last := txs.open[len(txs.open)-1]
-	last.acker.(Saver).Save(last.token, txs.reset())
+	last.acker.(checkpointSaver).Save(last.token, txs.reset())
 	return txs.commitCheckpoint(ctx)
 }
 

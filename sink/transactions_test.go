@@ -17,7 +17,7 @@ import (
 	"walrelay/router"
 )
 
-// saver is a Saver that stores a record's token, its number in the test, as the checkpoint's XID.
+// saver is a checkpointSaver that stores a record's token, its number in the test, as the checkpoint's XID.
 type saver struct {
 	*acks
 	settled atomic.Bool

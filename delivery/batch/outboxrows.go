@@ -12,7 +12,7 @@ import (
 // OutboxRows is the RowHandler for pending outbox rows. It dead-letters those that are unpublishable
 // or blocked.
 type OutboxRows struct {
-	Generation checkpoint.Generation // of the row ids
+	generation checkpoint.Generation // of the row ids
 
 	seed maphash.Seed
 	keys []orderKey // one per row added to the batch's tracker, indexed by its token - 1
@@ -45,7 +45,7 @@ func (o *OutboxRows) withdraw(b *Batch, row checkpoint.Row, token uint64, why er
 }
 
 func (o *OutboxRows) Identify(ev *outbox.Event) checkpoint.Row {
-	return checkpoint.RowOf(ev).WithOrigin(o.Generation, 0)
+	return checkpoint.RowOf(ev).WithOrigin(o.generation, 0)
 }
 
 func (o *OutboxRows) Admit(b *Batch, ev *outbox.Event, row checkpoint.Row) bool {

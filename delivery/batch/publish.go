@@ -34,8 +34,8 @@ type Table struct {
 // owns no connection, lock or goroutine, and has no record in flight after a successful call.
 type Publisher struct {
 	*Reader
-	Settler Settler
-	Rows    RowHandler
+	settler Settler
+	rows    RowHandler
 	Check   func(context.Context, *Batch) error // optional; an error keeps the whole batch from being published
 
 	// OnPublished, if set, receives the acknowledged and dead-lettered rows of a batch before they are settled.
@@ -74,7 +74,7 @@ func NewPublisher(ctx context.Context, conn *LockedConn, q Query, s Settler, row
 	}
 
 	reader, err := NewReader(ctx, conn, q)
-	return &Publisher{Reader: reader, Settler: s, Rows: rows, Record: record, backoff: retryMin, began: time.Now()}, err
+	return &Publisher{Reader: reader, settler: s, rows: rows, Record: record, backoff: retryMin, began: time.Now()}, err
 }
 
 // Publish produces a batch that Read has returned, and settles it. Rows of unavailable topics are
@@ -196,7 +196,7 @@ func (p *Publisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch) fun
 }
 
 func (p *Publisher) produceRows(stopCtx context.Context, b *Batch) error {
-	p.Rows.Begin(b)
+	p.rows.Begin(b)
 	for i := 0; i < b.Len() && !b.Window.Broken() && stopCtx.Err() == nil; i++ {
 		b.waitingSince = time.Time{}
 		if err := p.produceRow(b, i); err != nil {
@@ -243,8 +243,8 @@ func (p *Publisher) produceRow(b *Batch, i int) error {
 	}
 
 	b.Window.KeepOrder(ev)
-	row := p.Rows.Identify(ev)
-	if !p.Rows.Admit(b, ev, row) {
+	row := p.rows.Identify(ev)
+	if !p.rows.Admit(b, ev, row) {
 		return nil
 	}
 
@@ -260,7 +260,7 @@ func (p *Publisher) produceRow(b *Batch, i int) error {
 		return nil
 	}
 
-	return p.Rows.Reject(b, ev, row, token, rejection)
+	return p.rows.Reject(b, ev, row, token, rejection)
 }
 
 // waitFor returns if cond is true, Kafka responds, a channel is ready or a ping was due. Callers

@@ -32,7 +32,7 @@ func TestRowsAfterAQuotaFailureAreSettled(t *testing.T) {
 
 		b.reader = &Reader{table: &Table{Shared: w.Shared}}
 		b.reader.Conn = &LockedConn{Table: b.reader.table}
-		p := &Publisher{Reader: b.reader, Rows: new(OutboxRows)}
+		p := &Publisher{Reader: b.reader, rows: new(OutboxRows)}
 		if err := p.produce(t.Context(), t.Context(), b); !errors.Is(err, cause) {
 			t.Errorf("the batch ended with %v", err)
 		}

@@ -56,8 +56,8 @@ func PendingRows(o *table.Outbox, info table.Info) (Query, *OutboxRows) {
 		Columns: info.Columns, DecoderOptions: info.Model.DecoderOptions, Zone: info.Definition.Zone,
 	}
 	if info.Model.ReusableIDs() { // end the session before it reads rows of another generation
-		rows.Generation = info.IDGeneration.Value
-		q.FingerprintSQL = "case when " + info.IDGeneration.IsCurrentSQL(rows.Generation) + " then " + q.FingerprintSQL + " end"
+		rows.generation = info.IDGeneration.Value
+		q.FingerprintSQL = "case when " + info.IDGeneration.IsCurrentSQL(rows.generation) + " then " + q.FingerprintSQL + " end"
 	}
 
 	if unique := info.StillUniqueSQL(); unique != "" { // the next session checks each batch instead

@@ -41,7 +41,7 @@ func (p *Publisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Ba
 
 		requested := time.Now()
 		limited, end := postgres.WithTimeout(ctx)
-		outcomes, err := p.Settler.Settle(limited, part, p.outcomes[:0])
+		outcomes, err := p.settler.Settle(limited, part, p.outcomes[:0])
 		end()
 		p.outcomes = outcomes
 		if err != nil {
@@ -117,7 +117,7 @@ func (p *Publisher) SettleAgain(ctx context.Context) error {
 	}
 
 	p.Unsettled = nil
-	p.Settler.Reset()
+	p.settler.Reset()
 
 	if err := p.settle(ctx, rows, nil); err != nil {
 		p.Unsettled = rows // settling a row twice is harmless

@@ -57,7 +57,7 @@ func (t *Table) abandonForRequest() {
 // Await ends the turn, and takes the next one after one of the events, a signal of the producer or
 // a few seconds. The worker verifies the lock meanwhile.
 func (t *Table) Await(abortCtx context.Context, events batch.Awaited) (verify bool, err error) {
-	if !t.HasTurn() { // an earlier wait has lost the connection
+	if !t.hasTurn() { // an earlier wait has lost the connection
 		return false, ErrDisconnected
 	}
 
@@ -94,7 +94,7 @@ func (t *Table) Drain(_, abortCtx context.Context) error {
 
 	locked := t.conn != nil
 	for wait := drainPoll; t.inFlight(); wait = min(2*wait, maxDrainPoll) {
-		if t.HasTurn() {
+		if t.hasTurn() {
 			t.worker.kafka.SendNow()
 			t.endTurn()
 		}
@@ -142,7 +142,7 @@ func (t *Table) retakeLock(ctx context.Context) bool {
 	}
 
 	err := t.take(ctx.Done(), resuming)
-	if !t.HasTurn() {
+	if !t.hasTurn() {
 		return false
 	}
 	defer t.endTurn()

@@ -44,8 +44,8 @@ const (
 // a temporary slot with its connection.
 var errOutdated = errors.New("the tables have changed")
 
-// Woken reports whether the slot announces the table's inserts promptly.
-func (t *Table) Woken() bool {
+// woken reports whether the slot announces the table's inserts promptly.
+func (t *Table) woken() bool {
 	p := t.worker.pool
 	return p.coverage()[t.oid] != "" && !p.late.Load()
 }

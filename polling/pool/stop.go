@@ -19,14 +19,14 @@ const (
 // BetweenTurns returns a context that ends with ctx, or with the turn that the table then has.
 func (t *Table) BetweenTurns(ctx context.Context) (context.Context, context.CancelFunc) {
 	later, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	if ctx.Err() != nil && !t.HasTurn() {
+	if ctx.Err() != nil && !t.hasTurn() {
 		cancel()
 	}
 
 	stop := context.AfterFunc(ctx, func() {
 		t.stop.Lock()
 		defer t.stop.Unlock()
-		if t.HasTurn() {
+		if t.hasTurn() {
 			t.stop.deferred = append(t.stop.deferred, cancel)
 		} else {
 			cancel()

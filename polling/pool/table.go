@@ -64,8 +64,8 @@ type Table struct {
 
 // Hosting returns the values by which the table's polling adapts to the pool.
 func (t *Table) Hosting() polling.Hosting {
-	return polling.Hosting{IdleInterval: t.IdleInterval, TableCheckInterval: tableCheckInterval, Histogram: t.Histogram, Err: t.Err,
-		Cycles: t.worker.pool.options.Cycles, Inserts: &t.inserts, UsesSlot: t.worker.pool.options.Slot, Woken: t.Woken}
+	return polling.Hosting{IdleInterval: t.idleInterval, TableCheckInterval: tableCheckInterval, Histogram: t.histogram, Err: t.err,
+		Cycles: t.worker.pool.options.Cycles, Inserts: &t.inserts, UsesSlot: t.worker.pool.options.Slot, Woken: t.woken}
 }
 
 // Producer returns the worker's producer. Produce to it only during a turn.
@@ -77,14 +77,14 @@ func (t *Table) Cluster() *clusterid.Watcher { return &t.worker.cluster }
 // Pool returns the table's pool.
 func (t *Table) Pool() *Pool { return t.worker.pool }
 
-// HasTurn reports whether the table may use the worker's connection and producer.
-func (t *Table) HasTurn() bool { return t.worker.holder.Load() == t }
+// hasTurn reports whether the table may use the worker's connection and producer.
+func (t *Table) hasTurn() bool { return t.worker.holder.Load() == t }
 
 // Queued reports whether the table waits for a turn.
 func (t *Table) Queued() bool { return t.queuedAt.Load() != nil }
 
-// Err returns why the table's worker does not serve it, or nil.
-func (t *Table) Err() error {
+// err returns why the table's worker does not serve it, or nil.
+func (t *Table) err() error {
 	if err := t.worker.err(); err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func (t *Table) awaitTurn(cancel <-chan struct{}) error {
 }
 
 func (t *Table) endTurn() {
-	if !t.HasTurn() { // the worker would grant the next turn while another table uses the connection
+	if !t.hasTurn() { // the worker would grant the next turn while another table uses the connection
 		panic("pool: a table ended a turn that it does not have")
 	}
 	t.settings = statement.Settings(t.conn.Conn)
@@ -168,7 +168,7 @@ func (t *Table) endTurn() {
 // returns ctx.Err() with the turn, like timing.Sleep. After any other error the session must end.
 // No record may be in flight.
 func (t *Table) Wait(ctx context.Context, d time.Duration) error {
-	if !t.HasTurn() { // an earlier wait has lost the connection
+	if !t.hasTurn() { // an earlier wait has lost the connection
 		return ErrDisconnected
 	}
 
@@ -213,10 +213,10 @@ func (t *Table) wake() {
 	}
 }
 
-// IdleInterval returns the time between the polls of a table without pending rows. interval is the
+// idleInterval returns the time between the polls of a table without pending rows. interval is the
 // configured one, and notified is whether the session listens for inserts.
-func (t *Table) IdleInterval(interval time.Duration, notified bool) time.Duration {
-	if t.Woken() && !t.inserts.Unannounced() {
+func (t *Table) idleInterval(interval time.Duration, notified bool) time.Duration {
+	if t.woken() && !t.inserts.Unannounced() {
 		return max(interval, maxInterval)
 	}
 	return t.Stretch(interval, notified)
@@ -268,7 +268,7 @@ func (t *Table) Close() {
 
 	t.inserts.Stop()
 	t.lockedOn.Store(nil)
-	if t.lock != nil && !t.HasTurn() {
+	if t.lock != nil && !t.hasTurn() {
 		_ = t.take(nil, resuming) // without a turn, the lock has ended with the connection
 	}
 
@@ -279,7 +279,7 @@ func (t *Table) Close() {
 		}
 	}
 
-	if t.HasTurn() {
+	if t.hasTurn() {
 		if err := t.release(unlisten); err != nil {
 			postgres.Close(t.conn.PgConn()) // otherwise the lock would stay for as long as the connection
 		}
@@ -312,9 +312,9 @@ func ownStatement() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), leader.PingInterval)
 }
 
-// Histogram registers h for the whole pool, or returns the one of that name which another table has
+// histogram registers h for the whole pool, or returns the one of that name which another table has
 // registered. A histogram per table would multiply the number of series.
-func (t *Table) Histogram(h prometheus.Histogram) prometheus.Histogram {
+func (t *Table) histogram(h prometheus.Histogram) prometheus.Histogram {
 	if registered, ok := errors.AsType[prometheus.AlreadyRegisteredError](t.worker.pool.options.Registry.Register(h)); ok {
 		return registered.ExistingCollector.(prometheus.Histogram)
 	}

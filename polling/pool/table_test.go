@@ -20,7 +20,7 @@ func TestTableWithoutATurnDoesNotEndThatOfAnother(t *testing.T) {
 	if err := disconnected.Wait(t.Context(), 0); !errors.Is(err, ErrDisconnected) {
 		t.Errorf("Wait returned %v", err)
 	}
-	if !holder.HasTurn() || len(w.returned) > 0 {
+	if !holder.hasTurn() || len(w.returned) > 0 {
 		t.Error("the turn of the other table has ended")
 	}
 }

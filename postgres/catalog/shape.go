@@ -27,11 +27,11 @@ type Shape struct {
 
 // Damage is the difference between a table and its Shape. It is zero if they agree.
 type Damage struct {
-	Problems []string
+	problems []string
 	SQL      string // repairs the table and keeps its rows
 }
 
-func (d Damage) String() string { return strings.Join(d.Problems, "; ") }
+func (d Damage) String() string { return strings.Join(d.problems, "; ") }
 
 // definition is what the catalog holds about a table.
 type definition struct {
@@ -76,7 +76,7 @@ func (s Shape) compare(t definition) (d Damage) {
 	}
 
 	add := func(problem string, actions ...string) {
-		d.Problems = append(d.Problems, problem)
+		d.problems = append(d.problems, problem)
 		d.SQL += fmt.Sprintf("ALTER TABLE %s\n  %s;\n", s.Table, strings.Join(actions, ",\n  "))
 	}
 

@@ -28,12 +28,12 @@ func (s Survey) Remembered() int {
 // Omitted describes the newest dead letter that MaxRemembered has excluded. It is zero if there is none.
 type Omitted struct {
 	Commit pglogrepl.LSN
-	Polled bool // it has no position
+	polled bool // it has no position
 }
 
 // Replayable reports whether a slot can still deliver the row. polled is whether it delivers rows that were polled.
 func (o Omitted) Replayable(confirmed pglogrepl.LSN, polled bool) bool {
-	if o.Polled {
+	if o.polled {
 		return polled
 	}
 	return o.Commit != 0 && o.Commit >= confirmed
@@ -41,17 +41,17 @@ func (o Omitted) Replayable(confirmed pglogrepl.LSN, polled bool) bool {
 
 // Origin is when the event of a dead letter was committed, as far as that is known.
 type Origin struct {
-	Commit pglogrepl.LSN // 0 if the row was polled
-	HeldAt time.Time     // when the dead letter was written
+	commit pglogrepl.LSN // 0 if the row was polled
+	heldAt time.Time     // when the dead letter was written
 }
 
 // Precedes reports whether a transaction committed after the dead letter's event. Its rows are then other
 // events, even if they have the same ids.
 func (o Origin) Precedes(commit pglogrepl.LSN, at time.Time) bool {
-	if o.Commit != 0 {
-		return o.Commit < commit
+	if o.commit != 0 {
+		return o.commit < commit
 	}
-	return !o.HeldAt.IsZero() && o.HeldAt.Before(at)
+	return !o.heldAt.IsZero() && o.heldAt.Before(at)
 }
 
 // Completed returns the rows of the most recent published or discarded dead letters.
@@ -73,7 +73,7 @@ func (st Store) Completed(ctx context.Context, conn *pgx.Conn, schema Schema, s 
 	all := make(map[checkpoint.Row]Origin)
 	omitted, err := s.readNewest(ctx, conn, schema, ranges, st.newestSQL("done", id, event, where),
 		func(row checkpoint.Row, at outbox.Position, heldAt time.Time) {
-			all[row] = Origin{Commit: at.LSN, HeldAt: heldAt}
+			all[row] = Origin{commit: at.LSN, heldAt: heldAt}
 		})
 	if err != nil {
 		return nil, omitted, fmt.Errorf("read the completed dead letters of %s: %w", st.outbox.Table.DeadLetters(), err)
@@ -116,7 +116,7 @@ func (s Survey) readNewest(ctx context.Context, conn *pgx.Conn, schema Schema, r
 		if read < MaxRemembered {
 			add(row, at, heldAt.Time)
 		} else if read == MaxRemembered {
-			omitted = Omitted{Commit: at.LSN, Polled: at.LSN == 0}
+			omitted = Omitted{Commit: at.LSN, polled: at.LSN == 0}
 		}
 		read++
 		return err

@@ -83,9 +83,9 @@ func limitSQL(idle time.Duration) string {
 	return fmt.Sprintf("SET idle_session_timeout = %d; SET idle_in_transaction_session_timeout = %[1]d; ", idle.Milliseconds())
 }
 
-// IsFree reports whether no other connection holds the lock. It takes and releases the lock in one
+// isFree reports whether no other connection holds the lock. It takes and releases the lock in one
 // statement, so a client that hangs cannot keep it.
-func (l *Lock) IsFree(ctx context.Context) (bool, error) {
+func (l *Lock) isFree(ctx context.Context) (bool, error) {
 	rows, err := postgres.QuerySimple(ctx, l.conn, fmt.Sprintf("/* walrelay:free */ SELECT CASE WHEN %s THEN %s ELSE false END", l.acquireSQL(), l.releaseSQL()))
 	if err != nil {
 		return false, fmt.Errorf("test the advisory lock: %w", err)
@@ -100,7 +100,7 @@ func (l *Lock) Acquire(ctx context.Context, onStandby func()) error {
 
 // AwaitFree is like Acquire, but leaves the lock to be taken on another connection.
 func (l *Lock) AwaitFree(ctx context.Context, onStandby func()) error {
-	return l.standBy(ctx, l.IsFree, onStandby)
+	return l.standBy(ctx, l.isFree, onStandby)
 }
 
 func (l *Lock) standBy(ctx context.Context, try func(context.Context) (bool, error), onStandby func()) error {
@@ -118,7 +118,7 @@ func (l *Lock) standBy(ctx context.Context, try func(context.Context) (bool, err
 		}
 
 		if l.OnRequest != nil && (requested || attempt%requestAttempts == 0) {
-			free, err := l.signal(requestNamespace).IsFree(ctx)
+			free, err := l.signal(requestNamespace).isFree(ctx)
 			if err != nil {
 				return err
 			}

@@ -26,7 +26,7 @@ func (l *Lock) RequestTakeover(ctx context.Context) (offered bool, err error) {
 	if held, err := l.signal(requestNamespace).TryAcquire(ctx); !held {
 		return false, err
 	}
-	free, err := l.signal(offerNamespace).IsFree(ctx)
+	free, err := l.signal(offerNamespace).isFree(ctx)
 	return err == nil && !free, err
 }
 

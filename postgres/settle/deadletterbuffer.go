@@ -298,9 +298,9 @@ func (buf *DeadLetterBuffer) ForgetSettled() {
 	clear(buf.mu.needless)
 }
 
-// Done reports whether the row's dead letter has been published or discarded. Such a row must be
+// isDone reports whether the row's dead letter has been published or discarded. Such a row must be
 // skipped if the stream delivers it again.
-func (buf *DeadLetterBuffer) Done(row checkpoint.Row) bool {
+func (buf *DeadLetterBuffer) isDone(row checkpoint.Row) bool {
 	if buf == nil || len(buf.done) == 0 {
 		return false
 	}

@@ -57,5 +57,5 @@ func (buf *DeadLetterBuffer) DoneAt(row checkpoint.Row, at outbox.Position) bool
 		_, position, _ := strings.Cut(at.String(), "/")
 		row = checkpoint.Row{Text: row.ID() + "\x00" + position}
 	}
-	return buf.Done(row.WithOrigin(0, 0))
+	return buf.isDone(row.WithOrigin(0, 0))
 }

@@ -13,15 +13,15 @@ import (
 type Alteration struct {
 	Version int    // server_version_num
 	Table   string // the outbox, quoted
-	Unread  bool   // the publication has no slot, so no stream can have its old definition
+	unread  bool   // the publication has no slot, so no stream can have its old definition
 }
 
 // Alteration returns an Alteration of the manager's publication.
 func (m *Manager) Alteration(status Status, version int) Alteration {
-	return Alteration{Version: version, Table: m.Outbox.Table.SQL(), Unread: !status.Slot}
+	return Alteration{Version: version, Table: m.Outbox.Table.SQL(), unread: !status.Slot}
 }
 
-func (a Alteration) atRisk() bool { return !a.Unread && pgbugs.StalePublication.Affects(a.Version) }
+func (a Alteration) atRisk() bool { return !a.unread && pgbugs.StalePublication.Affects(a.Version) }
 
 // Locks returns the statements that must precede ADD TABLE or SET TABLE in the same transaction.
 func (a Alteration) Locks() []string {

@@ -8,7 +8,7 @@ import (
 )
 
 func TestAlterationAddsPrecautionsOnlyIfTheStreamIsAtRisk(t *testing.T) {
-	for _, safe := range []Alteration{{Version: 160009}, {Version: 160008, Unread: true}} {
+	for _, safe := range []Alteration{{Version: 160009}, {Version: 160008, unread: true}} {
 		for _, got := range []string{safe.ShowTables("ALTER"), safe.ShowDefinition("ALTER")} {
 			if got != postgres.ShowSQL("ALTER") {
 				t.Errorf("%+v: got %q", safe, got)

@@ -27,12 +27,12 @@ type Owner struct {
 
 // ForeignError reports that a slot does not belong to the outbox.
 type ForeignError struct {
-	Slot  string
-	Owner string // describes the actual owner
+	slot  string
+	owner string // describes the actual owner
 }
 
 func (e *ForeignError) Error() string {
-	return fmt.Sprintf("slot %q belongs to %s", e.Slot, e.Owner)
+	return fmt.Sprintf("slot %q belongs to %s", e.slot, e.owner)
 }
 
 // Change drops or advances a slot. Both discard WAL irreversibly.

@@ -57,7 +57,7 @@ func (m *Manager) checkOwner(ctx context.Context, conn *pgx.Conn, status Status)
 	if other, foreign := errors.AsType[*ForeignError](err); foreign {
 		return &postgres.ModeError{
 			Cause:  postgres.CauseSlotTaken,
-			Reason: fmt.Sprintf("slot %q belongs to %s", other.Slot, other.Owner),
+			Reason: fmt.Sprintf("slot %q belongs to %s", other.slot, other.owner),
 			Remedy: fmt.Sprintf("set REPLICATION_SLOT=%s for %s", m.UnusedName(ctx, conn), m.Outbox.Table),
 		}
 	}
@@ -80,13 +80,13 @@ func (m *Manager) checkUsable(status Status, database string) error {
 			Reason: fmt.Sprintf("slot %q belongs to another application: its plugin is %q, not pgoutput", m.Names.Slot(), status.Plugin),
 			Remedy: "set REPLICATION_SLOT to another name",
 		}
-	case status.SlotDatabase != database:
+	case status.slotDatabase != database:
 		return &postgres.FatalError{
-			Reason: fmt.Sprintf("slot %q belongs to database %q, not to %q", m.Names.Slot(), status.SlotDatabase, database),
+			Reason: fmt.Sprintf("slot %q belongs to database %q, not to %q", m.Names.Slot(), status.slotDatabase, database),
 			Remedy: "set REPLICATION_SLOT to another name",
 		}
-	case status.WALStatus == "lost" || status.Invalidation != "":
-		reason := status.Invalidation
+	case status.WALStatus == "lost" || status.invalidation != "":
+		reason := status.invalidation
 		if reason == "" {
 			reason = "it exceeded max_slot_wal_keep_size"
 		}
@@ -135,9 +135,9 @@ func (m *Manager) OverLimit(status Status) string {
 		return ""
 	case m.MaxRetainedWAL > 0 && retained > uint64(m.MaxRetainedWAL):
 		return fmt.Sprintf("slot %q retains %v of WAL, more than REPLICATION_MAX_RETAINED_WAL=%v", m.Names.Slot(), size.Bytes(retained>>20<<20), m.MaxRetainedWAL)
-	case status.SafeWALSize >= 0 && status.KeepSize > 0 && status.SafeWALSize < status.KeepSize/keepShare:
+	case status.SafeWALSize >= 0 && status.keepSize > 0 && status.SafeWALSize < status.keepSize/keepShare:
 		return fmt.Sprintf("slot %q is about to be lost: %v of max_slot_wal_keep_size=%v are left",
-			m.Names.Slot(), size.Bytes(status.SafeWALSize>>20<<20), size.Bytes(status.KeepSize))
+			m.Names.Slot(), size.Bytes(status.SafeWALSize>>20<<20), size.Bytes(status.keepSize))
 	}
 	return ""
 }

@@ -19,8 +19,8 @@ type Scope struct {
 	OtherTables  bool     // it includes other tables, or would include new ones
 	OtherChanges bool     // it publishes updates, deletes or truncates
 	ColumnList   bool     // it would omit a new column of the outbox
-	OtherSlots   []string // PostgreSQL does not record which publications these are read with
-	Owner        string   // quoted
+	otherSlots   []string // PostgreSQL does not record which publications these are read with
+	owner        string   // quoted
 
 	allTables bool
 }
@@ -34,7 +34,7 @@ SELECT p.puballtables OR EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'p
        ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database() AND plugin = 'pgoutput' AND slot_name <> $3 ORDER BY 1),
        p.pubowner::regrole::text, p.puballtables
 FROM pg_publication p LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = $2 WHERE p.pubname = $1`,
-		m.Names.Publication(), table, m.Names.Slot()).Scan(&s.OtherTables, &s.OtherChanges, &s.ColumnList, &s.OtherSlots, &s.Owner, &s.allTables)
+		m.Names.Publication(), table, m.Names.Slot()).Scan(&s.OtherTables, &s.OtherChanges, &s.ColumnList, &s.otherSlots, &s.owner, &s.allTables)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return s, fmt.Errorf("read the tables of publication %q: %w", m.Names.Publication(), err)
 	}
@@ -44,11 +44,11 @@ FROM pg_publication p LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.
 // NarrowAdvice must precede NarrowSQL. Only the operator can know who else reads the publication.
 func (s Scope) NarrowAdvice() string {
 	others := ""
-	if len(s.OtherSlots) > 0 {
-		others = ", such as that of slot " + strings.Join(s.OtherSlots, " or ")
+	if len(s.otherSlots) > 0 {
+		others = ", such as that of slot " + strings.Join(s.otherSlots, " or ")
 	}
 	return fmt.Sprintf("first make sure that it has no other reader%s, which would silently lose its changes "+
-		"(this server cannot see the slots on its standbys); then run as role %s, and repeat after a lock timeout:", others, s.Owner)
+		"(this server cannot see the slots on its standbys); then run as role %s, and repeat after a lock timeout:", others, s.owner)
 }
 
 // NarrowSQL returns a transaction that restricts the publication to inserts into the outbox.
@@ -74,7 +74,7 @@ func (m *Manager) narrowStatements(s Scope, rowFilter string) []string {
 				"WHERE pubname OPERATOR(pg_catalog.=) %[2]s); "+
 				"BEGIN DROP PUBLICATION %[3]s; CREATE PUBLICATION %[3]s FOR TABLE %[4]s WITH (%[5]s); ALTER PUBLICATION %[3]s OWNER TO %[6]s; "+
 				"EXECUTE pg_catalog.format('COMMENT ON PUBLICATION %%I IS %%L', %[2]s, note); END",
-			replacesComment, literal, name, table, publicationOptions, s.Owner)))
+			replacesComment, literal, name, table, publicationOptions, s.owner)))
 	}
 
 	if s.OtherChanges { // repeating the options would look like a change that was reverted

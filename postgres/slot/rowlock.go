@@ -14,9 +14,9 @@ import (
 type RowLock struct {
 	RowID string
 
-	// Holder is nil if the row does not name it: the lock has several holders, was taken in a savepoint that is
+	// holder is nil if the row does not name it: the lock has several holders, was taken in a savepoint that is
 	// released, or is on a whole table.
-	Holder *Writer
+	holder *Writer
 
 	outbox *table.Outbox
 }
@@ -41,7 +41,7 @@ UNION ALL SELECT transaction::text, 0, owner::text, database::text, '', prepared
 		return lock, fmt.Errorf("find the transaction that has locked row %s: %w", id, err)
 	}
 	if len(holders) > 0 {
-		lock.Holder = &holders[0]
+		lock.holder = &holders[0]
 	}
 
 	return lock, nil
@@ -49,16 +49,16 @@ UNION ALL SELECT transaction::text, 0, owner::text, database::text, '', prepared
 
 // HeldBy describes the holder.
 func (l RowLock) HeldBy() string {
-	if l.Holder == nil {
+	if l.holder == nil {
 		return "an unknown transaction"
 	}
-	return l.Holder.String()
+	return l.holder.String()
 }
 
 // Advice tells the operator how to end the lock, or how to find its holder.
 func (l RowLock) Advice() string {
-	if l.Holder != nil {
-		return l.Holder.adviceText()
+	if l.holder != nil {
+		return l.holder.adviceText()
 	}
 
 	return "end the transaction; this query lists the candidates, oldest first:" + postgres.ShowSQL(

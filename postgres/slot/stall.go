@@ -104,7 +104,7 @@ func (m *Manager) Headroom(status Status) int64 {
 		room = max(0, int64(m.MaxRetainedWAL)-int64(Lag(status.Current, status.Restart)))
 	}
 
-	if server := max(0, status.SafeWALSize-status.KeepSize/keepShare); status.SafeWALSize >= 0 && status.KeepSize > 0 && (room < 0 || server < room) {
+	if server := max(0, status.SafeWALSize-status.keepSize/keepShare); status.SafeWALSize >= 0 && status.keepSize > 0 && (room < 0 || server < room) {
 		room = server
 	}
 	return room

@@ -6,7 +6,7 @@ import (
 )
 
 func TestStallCauses(t *testing.T) {
-	absent := Settings{Failover: true, Standbys: []string{"node3"}, Unavailable: []string{"node3"}}
+	absent := Settings{Failover: true, Standbys: []string{"node3"}, unavailable: []string{"node3"}}
 	running := walsenderActivity{visible: true}
 	idle := walsenderActivity{visible: true, waitType: "Client", wait: "WalSenderWaitForWAL"}
 	for name, c := range map[string]struct {
@@ -15,7 +15,7 @@ func TestStallCauses(t *testing.T) {
 		want     string
 	}{
 		"absent standby":             {absent, []walsenderActivity{{}}, "no standby is connected to slot node3"},
-		"not a failover slot":        {Settings{Unavailable: absent.Unavailable}, []walsenderActivity{idle}, ""},
+		"not a failover slot":        {Settings{unavailable: absent.unavailable}, []walsenderActivity{idle}, ""},
 		"lagging standby":            {Settings{Standbys: absent.Standbys}, []walsenderActivity{{true, "Client", "WaitForStandbyConfirmation", 0, 0}}, "(node3)"},
 		"lock":                       {Settings{}, []walsenderActivity{{true, "Lock", "relation", 42, 0}}, "pid 42"},
 		"spilling, activity hidden":  {Settings{}, []walsenderActivity{{spillBytes: 1}, {spillBytes: 2}}, "spilled to disk"},
@@ -52,14 +52,14 @@ func TestBusyWalsenderOfAReleaseWithTheMemoryBug(t *testing.T) {
 
 func TestHeadroomEndsWhereTheSlotIsOverItsLimit(t *testing.T) {
 	const gib = 1 << 30
-	w := Status{Slot: true, Restart: 1, Current: 1 + gib, SafeWALSize: 11 * gib, KeepSize: 12 * gib}
+	w := Status{Slot: true, Restart: 1, Current: 1 + gib, SafeWALSize: 11 * gib, keepSize: 12 * gib}
 	if got := (&Manager{MaxRetainedWAL: 10 * gib}).Headroom(w); got != 9*gib {
 		t.Errorf("the relay's limit is lower: %d", got)
 	}
 	if got := new(Manager).Headroom(w); got != 11*gib-12*gib/keepShare {
 		t.Errorf("only the server has a limit: %d", got)
 	}
-	if got := new(Manager).Headroom(Status{SafeWALSize: -1, KeepSize: -1}); got != -1 {
+	if got := new(Manager).Headroom(Status{SafeWALSize: -1, keepSize: -1}); got != -1 {
 		t.Errorf("no limit: %d", got)
 	}
 }

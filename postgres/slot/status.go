@@ -30,14 +30,14 @@ type Status struct {
 	Slot           bool     // the slot exists
 	Plugin         string
 	TwoPhase       bool // the slot decodes prepared transactions
-	SlotDatabase   string
+	slotDatabase   string
 	ActivePID      int32 // 0 if the slot is inactive
 	ConfirmedFlush pglogrepl.LSN
 	Restart        pglogrepl.LSN  // 0 if the slot is invalidated
 	WALStatus      string         // reserved, extended, unreserved, lost
 	SafeWALSize    int64          // bytes until the slot is invalidated; -1 if unlimited
-	KeepSize       int64          // max_slot_wal_keep_size in bytes; negative if unlimited
-	Invalidation   string         // why the slot was invalidated; PostgreSQL 17 and later
+	keepSize       int64          // max_slot_wal_keep_size in bytes; negative if unlimited
+	invalidation   string         // why the slot was invalidated; PostgreSQL 17 and later
 	Standbys       string         // synchronous_standby_names
 	otherOutboxes  []outbox.Table // outboxes that the publication includes instead of the table
 
@@ -55,14 +55,14 @@ type Status struct {
 }
 
 // Lost reports whether PostgreSQL has invalidated the slot.
-func (s Status) Lost() bool { return s.WALStatus == "lost" || s.Invalidation != "" }
+func (s Status) Lost() bool { return s.WALStatus == "lost" || s.invalidation != "" }
 
 // Unfinished reports whether the creation of the slot still waits for running write transactions. That continues if its creator is killed.
 func (s Status) Unfinished() bool { return s.Plugin != "" && s.ConfirmedFlush == 0 && !s.Lost() }
 
 // Usable reports whether the slot exists in this database and can be streamed from.
 func (s Status) Usable(info table.Info) bool {
-	return s.Slot && s.Plugin == "pgoutput" && s.SlotDatabase == info.Database && !s.Lost() && !s.TwoPhase
+	return s.Slot && s.Plugin == "pgoutput" && s.slotDatabase == info.Database && !s.Lost() && !s.TwoPhase
 }
 
 // Publishes reports whether inserts into the table reach the stream.
@@ -143,9 +143,9 @@ func (m *Manager) Status(ctx context.Context, conn *pgx.Conn) (Status, error) {
 		m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
 		Scan(&status.TableOID, &status.Current, &status.Publication, &status.Inserts, &status.ViaRoot, &status.allTables,
 			&status.Member, &status.RowFilter, &status.MissingColumns,
-			&status.Slot, &status.Plugin, &status.TwoPhase, &status.SlotDatabase, &status.ActivePID, &status.ConfirmedFlush,
-			&status.Restart, &status.WALStatus, &status.SafeWALSize, &status.KeepSize,
-			&status.Invalidation, &status.Standbys, &clock, &status.Version, &status.RecentlyPublished,
+			&status.Slot, &status.Plugin, &status.TwoPhase, &status.slotDatabase, &status.ActivePID, &status.ConfirmedFlush,
+			&status.Restart, &status.WALStatus, &status.SafeWALSize, &status.keepSize,
+			&status.invalidation, &status.Standbys, &clock, &status.Version, &status.RecentlyPublished,
 			&status.UnloggedPartitions, &status.child, &status.AwaitsStandbys)
 	if err != nil {
 		return status, fmt.Errorf("read the status of the slot and publication: %w", err)
@@ -171,7 +171,7 @@ func (m *Manager) Find(ctx context.Context, conn *pgx.Conn) (Status, error) {
 	if err != nil {
 		return status, err
 	}
-	if !status.Slot || status.SlotDatabase == conn.Config().Database {
+	if !status.Slot || status.slotDatabase == conn.Config().Database {
 		return status, nil
 	}
 

@@ -14,26 +14,26 @@ import (
 // Writer is an open write transaction. Any writer in the cluster delays the creation of a slot, and
 // keeps every logical slot from releasing WAL.
 type Writer struct {
-	PID         int32
-	User        string
-	Database    string
-	Application string
-	Since       *time.Time // nil if the role may not see it
-	Prepared    string     // the identifier of a prepared transaction
+	pid         int32
+	user        string
+	database    string
+	application string
+	since       *time.Time // nil if the role may not see it
+	prepared    string     // the identifier of a prepared transaction
 
 	xid string
 }
 
 func (w Writer) String() string {
-	text := fmt.Sprintf("the transaction in pid %d of %q in database %q", w.PID, w.User, w.Database)
-	if w.PID == 0 {
-		text = fmt.Sprintf("the prepared transaction %q of %q in database %q", w.Prepared, w.User, w.Database)
+	text := fmt.Sprintf("the transaction in pid %d of %q in database %q", w.pid, w.user, w.database)
+	if w.pid == 0 {
+		text = fmt.Sprintf("the prepared transaction %q of %q in database %q", w.prepared, w.user, w.database)
 	}
-	if w.Application != "" {
-		text += fmt.Sprintf(", application %q", w.Application)
+	if w.application != "" {
+		text += fmt.Sprintf(", application %q", w.application)
 	}
-	if w.Since != nil {
-		text += ", open since " + w.Since.UTC().Format("2006-01-02 15:04:05") + " UTC"
+	if w.since != nil {
+		text += ", open since " + w.since.UTC().Format("2006-01-02 15:04:05") + " UTC"
 	}
 	return text
 }
@@ -42,11 +42,11 @@ func (w Writer) String() string {
 // on to another transaction, as a pooled connection soon does. It is empty for a prepared
 // transaction, because its other participants may have committed.
 func (w Writer) Advice() (text, sql string) {
-	if w.PID == 0 {
+	if w.pid == 0 {
 		return "have its transaction manager finish it with COMMIT PREPARED or ROLLBACK PREPARED", ""
 	}
 	return "wait for it or, if it is abandoned, run as its role or an administrator:",
-		fmt.Sprintf("SELECT pg_terminate_backend(%[1]d) FROM pg_stat_activity WHERE pid = %[1]d AND backend_xid = %[2]s", w.PID, postgres.Literal(w.xid))
+		fmt.Sprintf("SELECT pg_terminate_backend(%[1]d) FROM pg_stat_activity WHERE pid = %[1]d AND backend_xid = %[2]s", w.pid, postgres.Literal(w.xid))
 }
 
 // withAdvice describes the transaction and how to end it.
@@ -125,6 +125,6 @@ ORDER BY age(xid) DESC LIMIT 5`, minWriterAge)
 }
 
 func scanWriter(row pgx.CollectableRow) (w Writer, err error) {
-	err = row.Scan(&w.xid, &w.PID, &w.User, &w.Database, &w.Application, &w.Since, &w.Prepared)
+	err = row.Scan(&w.xid, &w.pid, &w.user, &w.database, &w.application, &w.since, &w.prepared)
 	return w, err
 }

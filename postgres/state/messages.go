@@ -40,7 +40,7 @@ func (t Table) QueueMessages(ctx context.Context, b *postgres.Batch, info table.
 		case err == nil && rowKind(kind) == progressRow: // the first release with messages recorded them only in the name of its stream
 			var p Progress
 			p.parse(text, "")
-			if stream, prefix, found := strings.Cut(p.OtherStream, PrefixLabel); found {
+			if stream, prefix, found := strings.Cut(p.OtherStream, prefixLabel); found {
 				m.Prefix = prefix
 				m.Slot, _, _ = strings.Cut(stream, " ")
 			}
@@ -59,7 +59,7 @@ func (t Table) StreamSuffix() string {
 	if t.outbox.MessagePrefix == "" {
 		return ""
 	}
-	return PrefixLabel + t.outbox.MessagePrefix
+	return prefixLabel + t.outbox.MessagePrefix
 }
 
 // CheckMessages refuses settings that would skip the recorded messages, which have no copy outside the slot.

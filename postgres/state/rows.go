@@ -239,8 +239,8 @@ const (
 	messagesFence    = "this table has logical messages" // and advice
 )
 
-// PrefixLabel precedes the message prefix in the name of a stream.
-const PrefixLabel = " messages:"
+// prefixLabel precedes the message prefix in the name of a stream.
+const prefixLabel = " messages:"
 
 // Messages records that the outbox has logical messages. While it is stored, only a relay with this prefix
 // publishes the outbox. outbox_emit refuses an event unless the record names its prefix and a usable slot.

@@ -13,7 +13,7 @@ import (
 // Subscription describes the logical replication of the outbox into this database.
 type Subscription struct {
 	Name    string   // "" if the outbox is not replicated
-	Omitted []string // those of the relay's own tables that are not replicated with it
+	omitted []string // those of the relay's own tables that are not replicated with it
 
 	// Mirrored is true if walrelay_state is still being copied, or holds the replicated state of a
 	// relay on the publisher. A relay here would duplicate every event, and the rows that it
@@ -31,7 +31,7 @@ SELECT coalesce(min(s.subname::text) FILTER (WHERE to_regclass($1) IN (r.srrelid
        coalesce(bool_or(r.srrelid = to_regclass($2) AND r.srsubstate IN ('i', 'd')), false),
        coalesce(bool_or(r.srrelid = to_regclass($2) AND has_table_privilege(r.srrelid, 'SELECT')), false)
 FROM pg_subscription_rel r JOIN pg_subscription s ON s.oid = r.srsubid`,
-		t.outbox.Table.SQL(), t.SQLName(), t.outbox.Table.DeadLetters().SQL()).Scan(&s.Name, &s.Omitted, &s.Mirrored, &hasState)
+		t.outbox.Table.SQL(), t.SQLName(), t.outbox.Table.DeadLetters().SQL()).Scan(&s.Name, &s.omitted, &s.Mirrored, &hasState)
 	if err != nil {
 		return s, fmt.Errorf("look up subscriptions to the outbox: %w", err)
 	}
@@ -55,8 +55,8 @@ SELECT EXISTS (SELECT FROM %s s, pg_control_system() c WHERE s.outbox = $1 AND s
 func (s Subscription) Advice() (problem, remedy string) {
 	remedy = "to switch to this server, stop the publisher's writers and relay, wait until replication has caught up, and run" +
 		postgres.ShowSQL("DROP SUBSCRIPTION %s", postgres.Ident(s.Name))
-	if len(s.Omitted) > 0 {
-		remedy = "if the database is being moved, replicate " + strings.Join(s.Omitted, " and ") +
+	if len(s.omitted) > 0 {
+		remedy = "if the database is being moved, replicate " + strings.Join(s.omitted, " and ") +
 			" too, or dead letters, pauses and the order of positions can be lost; " + remedy
 	}
 	if s.Mirrored {

@@ -144,7 +144,7 @@ var sentName = regexp.MustCompile(`(?i)publish|sent|process|dispatch|deliver`)
 // CountSentElsewhere looks for signs of another publisher. It returns a timestamp column with a
 // name like sent_at, and the number of rows among the first limit pending ones in which it is set.
 func (o *Outbox) CountSentElsewhere(ctx context.Context, conn *pgx.Conn, info Info, limit int) (column string, rows int, err error) {
-	times, err := o.TimestampColumns(ctx, conn, info)
+	times, err := o.timestampColumns(ctx, conn, info)
 	if err != nil {
 		return "", 0, err
 	}

@@ -29,8 +29,8 @@ const (
 type Day struct {
 	Table outbox.Table // the partition
 	Start time.Time
-	// Bound is as pg_get_expr writes it in a session with TimeZone=UTC and DateStyle=ISO.
-	Bound string
+	// bound is as pg_get_expr writes it in a session with TimeZone=UTC and DateStyle=ISO.
+	bound string
 	// CreateSQL and AttachSQL create the partition. Run them in one transaction as the table's
 	// owner. ATTACH blocks only users of the DEFAULT partition, which it scans, whereas CREATE
 	// TABLE … PARTITION OF would lock the whole table.
@@ -45,7 +45,7 @@ func NewDay(table outbox.Table, columns outbox.Columns, at time.Time) Day {
 	first := at.UTC().Truncate(24 * time.Hour)
 	partition := outbox.Table{Schema: table.Schema, Name: DayPrefix(table.Name) + first.Format(dayFormat)}
 	bound := fmt.Sprintf("FOR VALUES FROM ('%s') TO ('%s')", first.Format(boundFormat), first.AddDate(0, 0, 1).Format(boundFormat))
-	return Day{Table: partition, Start: first, Bound: bound,
+	return Day{Table: partition, Start: first, bound: bound,
 		CreateSQL: fmt.Sprintf("CREATE TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING CONSTRAINTS INCLUDING GENERATED INCLUDING STORAGE, UNIQUE (%s)) WITH (%s)",
 			partition.SQL(), table.SQL(), pgx.Identifier{columns.EventID}.Sanitize(), DayStorage),
 		AttachSQL: fmt.Sprintf("ALTER TABLE %s ATTACH PARTITION %s %s", table.SQL(), partition.SQL(), bound)}
@@ -60,7 +60,7 @@ func ParseDay(table outbox.Table, columns outbox.Columns, partition outbox.Table
 	}
 
 	day = NewDay(table, columns, at)
-	return day, day.Table == partition && day.Bound == bound
+	return day, day.Table == partition && day.bound == bound
 }
 
 // DayPrefix returns the common prefix of the partition names, leaving room for an eight-digit date.

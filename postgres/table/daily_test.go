@@ -17,10 +17,10 @@ func TestDay(t *testing.T) {
 	if want := strings.Repeat("é", 26) + "_p20260228"; day.Table.Name != want || len(day.Table.Name) > outbox.NameLimit {
 		t.Errorf("name %q, want %q", day.Table.Name, want)
 	}
-	if want := "FOR VALUES FROM ('2026-02-28 00:00:00+00') TO ('2026-03-01 00:00:00+00')"; day.Bound != want {
-		t.Errorf("bound %q, want %q", day.Bound, want)
+	if want := "FOR VALUES FROM ('2026-02-28 00:00:00+00') TO ('2026-03-01 00:00:00+00')"; day.bound != want {
+		t.Errorf("bound %q, want %q", day.bound, want)
 	}
-	if got, ok := ParseDay(table, columns, day.Table, day.Bound); !ok || got != day {
+	if got, ok := ParseDay(table, columns, day.Table, day.bound); !ok || got != day {
 		t.Errorf("parsed: %+v, %v", got, ok)
 	}
 
@@ -29,11 +29,11 @@ func TestDay(t *testing.T) {
 		"another table":       func(p *outbox.Table, _ *string) { p.Name = "x" + p.Name },
 		"no date":             func(p *outbox.Table, _ *string) { p.Name = p.Name[:len(p.Name)-8] + "20261301" },
 		"trailing characters": func(p *outbox.Table, _ *string) { p.Name += "0" },
-		"another day":         func(_ *outbox.Table, bound *string) { *bound = NewDay(table, columns, at.AddDate(0, 0, 1)).Bound },
+		"another day":         func(_ *outbox.Table, bound *string) { *bound = NewDay(table, columns, at.AddDate(0, 0, 1)).bound },
 		"a month":             func(_ *outbox.Table, bound *string) { *bound = strings.Replace(*bound, "03-01", "03-28", 1) },
 	} {
 		p := day.Table
-		bound := day.Bound
+		bound := day.bound
 		mutate(&p, &bound)
 		if _, ok := ParseDay(table, columns, p, bound); ok {
 			t.Errorf("%s: %s %s was accepted as a daily partition", name, p, bound)

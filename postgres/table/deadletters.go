@@ -15,8 +15,8 @@ import (
 
 // Attribute is a pg_attribute row of the outbox or its dead-letter table.
 type Attribute struct {
-	Outbox  bool
-	Number  int // attnum, which survives a rename and is never reused
+	outbox  bool
+	number  int // attnum, which survives a rename and is never reused
 	Name    string
 	OID     uint32 // type, or the base type of a domain
 	Type    string // SQL name of the type
@@ -41,8 +41,8 @@ FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid I
 
 	return func() (table, deadLetters []Attribute, err error) {
 		var a Attribute
-		err = rows.ForEach([]any{&a.Outbox, &a.Number, &a.Name, &a.OID, &a.Type, &a.Dropped}, func() error {
-			if a.Outbox {
+		err = rows.ForEach([]any{&a.outbox, &a.number, &a.Name, &a.OID, &a.Type, &a.Dropped}, func() error {
+			if a.outbox {
 				table = append(table, a)
 			} else {
 				deadLetters = append(deadLetters, a)

@@ -9,7 +9,7 @@ import (
 func columns(text string) (all []Attribute) {
 	for i, name := range strings.Fields(text) {
 		dropped := strings.HasPrefix(name, "(")
-		all = append(all, Attribute{Number: i + 1, Name: strings.Trim(name, "()"), Dropped: dropped})
+		all = append(all, Attribute{number: i + 1, Name: strings.Trim(name, "()"), Dropped: dropped})
 	}
 	return all
 }

@@ -25,8 +25,8 @@ type Info struct {
 	WALLevel       string
 	TableOID       uint32 // 0 if the table does not exist
 	Kind           string // relkind of the table
-	Logged         bool   // the table is WAL-logged
-	Child          string // see ChildSQL
+	logged         bool   // the table is WAL-logged
+	child          string // see ChildSQL
 	Columns        []decoder.Column
 	HasPublishedAt bool // the table has the published_at column
 	Definition     Definition
@@ -242,8 +242,8 @@ FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON
      LATERAL (`+uniqueKeysSQL+`) u (others, indexes)`,
 		o.Table.Schema, o.Table.Name, o.Columns.ID, o.Columns.EventID, o.Columns.PublishedAt,
 		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, commands, o.Columns.CreatedAt).
-		Scan(&info.Version, &info.Database, &info.Standby, &info.WALLevel, &info.ServerStart, &info.TableOID, &info.Kind, &info.Logged,
-			&info.can.use, &info.can.read, &info.can.mark, &info.can.lock, &info.can.delete, &info.indexed, &info.hidden, &info.RowSecurity, &info.Child, &info.ownMarks,
+		Scan(&info.Version, &info.Database, &info.Standby, &info.WALLevel, &info.ServerStart, &info.TableOID, &info.Kind, &info.logged,
+			&info.can.use, &info.can.read, &info.can.mark, &info.can.lock, &info.can.delete, &info.indexed, &info.hidden, &info.RowSecurity, &info.child, &info.ownMarks,
 			&info.unique.others, &info.unique.indexes)
 
 	switch {

@@ -21,8 +21,8 @@ const (
 // MessageColumn is what the catalog knows about a column for which a logical message may have no field.
 type MessageColumn struct {
 	Name          string // empty if the column was dropped
-	NotNullDomain bool
-	Generated     bool
+	notNullDomain bool
+	generated     bool
 
 	// Initial is the constant that the existing rows received when the column was added, or nil.
 	Initial *string
@@ -42,7 +42,7 @@ WHERE a.attrelid = $1 AND a.attnum > 0 ORDER BY a.attnum`, info.TableOID, litera
 
 	var columns []MessageColumn
 	var c MessageColumn
-	err := rows.ForEach([]any{&c.Name, &c.NotNullDomain, &c.Generated, &c.Initial, &c.Computed}, func() error {
+	err := rows.ForEach([]any{&c.Name, &c.notNullDomain, &c.generated, &c.Initial, &c.Computed}, func() error {
 		columns = append(columns, c)
 		c = MessageColumn{}
 		return nil
@@ -86,9 +86,9 @@ func (o *Outbox) CheckMessages(ctx context.Context, conn *pgx.Conn, info Info) e
 	columns, err := o.ReadMessageColumns(ctx, conn, info)
 	for _, c := range columns {
 		switch {
-		case c.NotNullDomain:
+		case c.notNullDomain:
 			return refuse(fmt.Sprintf("the type of column %q of table %s is a NOT NULL domain", c.Name, o.Table), "move the constraint to the column")
-		case c.Generated && o.buildsRecordFrom(info, c.Name):
+		case c.generated && o.buildsRecordFrom(info, c.Name):
 			return refuse(fmt.Sprintf("column %q of table %s is generated, which PostgreSQL does not do for messages", c.Name, o.Table),
 				"point the setting that names it to the column or JSON field that it is computed from")
 		}

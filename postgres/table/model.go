@@ -104,15 +104,15 @@ func parseStates(variable, text string) ([]rowstatus.Column, error) {
 
 // StatusColumns returns the columns in a value of OUTBOX_PENDING or OUTBOX_PUBLISHED.
 func StatusColumns(setting string) (names []string) {
-	states, _ := parseStates("", setting) // CheckStatusSettings reports errors
+	states, _ := parseStates("", setting) // checkStatusSettings reports errors
 	for _, s := range states {
 		names = append(names, s.Name)
 	}
 	return names
 }
 
-// CheckStatusSettings validates OUTBOX_PENDING and OUTBOX_PUBLISHED without a database.
-func CheckStatusSettings(pending, published string) (errs []error) {
+// checkStatusSettings validates OUTBOX_PENDING and OUTBOX_PUBLISHED without a database.
+func checkStatusSettings(pending, published string) (errs []error) {
 	if _, err := parseStates("OUTBOX_PENDING", pending); err != nil {
 		errs = append(errs, err)
 	}
@@ -138,7 +138,7 @@ func CheckStatusSettings(pending, published string) (errs []error) {
 // errors for the user to fix, and err is a failed query.
 func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (problems []error, err error) {
 	m := &info.Model
-	problems = CheckStatusSettings(o.Pending, o.Published)
+	problems = checkStatusSettings(o.Pending, o.Published)
 	if len(problems) > 0 {
 		return problems, nil
 	}

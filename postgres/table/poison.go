@@ -18,7 +18,7 @@ import (
 type Discard struct {
 	SQL     string
 	Deletes bool   // SQL deletes the row, which does not remove its event from the WAL
-	Note    string // why the failure was not recorded in the row, if it was not
+	note    string // why the failure was not recorded in the row, if it was not
 }
 
 // Remedy returns the statement and the note for a message, or "" if there is no statement.
@@ -26,7 +26,7 @@ func (d Discard) Remedy() string {
 	if d.SQL == "" {
 		return ""
 	}
-	return postgres.ShowSQL("%s", d.SQL) + d.Note
+	return postgres.ShowSQL("%s", d.SQL) + d.note
 }
 
 // CheckDiscarded reports whether an operator has discarded an unpublishable event by marking its
@@ -88,7 +88,7 @@ func (o *Outbox) CheckDiscardedOn(ctx context.Context, conn *pgx.Conn, row check
 		if info.MarkSQL() == "" {
 			return false, Discard{}, nil
 		}
-		return false, Discard{SQL: fmt.Sprintf("UPDATE %s SET %s WHERE %s", o.Table.SQL(), info.MarkSQL(), where), Note: note}, nil
+		return false, Discard{SQL: fmt.Sprintf("UPDATE %s SET %s WHERE %s", o.Table.SQL(), info.MarkSQL(), where), note: note}, nil
 	}
 
 	return true, Discard{}, nil

@@ -11,10 +11,10 @@ import (
 	"walrelay/outbox"
 )
 
-// MaxCompression is the highest ratio that TOAST compression achieves (lz4). A value stored in less
-// than limit/MaxCompression bytes cannot exceed the limit, so checking its size needs no
+// maxCompression is the highest ratio that TOAST compression achieves (lz4). A value stored in less
+// than limit/maxCompression bytes cannot exceed the limit, so checking its size needs no
 // decompression.
-const MaxCompression = 255
+const maxCompression = 255
 
 // Projection holds SQL fragments that select whole rows, but return NULL for an oversized payload
 // and headers. They fit together like this:

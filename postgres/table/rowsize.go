@@ -60,7 +60,7 @@ func (s *RowSize) appendEstimate(terms []string, column string, oid uint32) []st
 // Projection returns a Projection with only the fragments that concern sizes. limit is the maximum
 // combined size of payload and headers, in bytes.
 func (s *RowSize) Projection(limit int) Projection {
-	large := fmt.Sprintf("o.stored > %d and %s > %d", limit/MaxCompression, sumSQL(s.exact), limit)
+	large := fmt.Sprintf("o.stored > %d and %s > %d", limit/maxCompression, sumSQL(s.exact), limit)
 	// Unlike CASE, NULLIF computes an estimate below the limit only once.
 	size := fmt.Sprintf("coalesce(nullif(least(%[1]s, %[2]d), %[2]d), case when %[3]s then o.stored else %[2]d end)", sumSQL(s.estimated), limit, large)
 	return Projection{

@@ -94,8 +94,8 @@ func (o *Outbox) addIDRemedy(info Info) string {
 
 // CheckStreamable returns a ModeError if the table is unlogged or has a child that cannot be streamed.
 func (o *Outbox) CheckStreamable(info Info) error {
-	if info.Logged {
-		return o.CheckChild(info.Child)
+	if info.logged {
+		return o.CheckChild(info.child)
 	}
 
 	return &postgres.ModeError{
@@ -105,9 +105,9 @@ func (o *Outbox) CheckStreamable(info Info) error {
 	}
 }
 
-// TimestampColumns returns the unmapped, nullable timestamp columns without a default. Another
+// timestampColumns returns the unmapped, nullable timestamp columns without a default. Another
 // publisher may use one of them to mark rows.
-func (o *Outbox) TimestampColumns(ctx context.Context, conn *pgx.Conn, info Info) ([]string, error) {
+func (o *Outbox) timestampColumns(ctx context.Context, conn *pgx.Conn, info Info) ([]string, error) {
 	rows := postgres.Prepared(ctx, conn, `/* walrelay:times */
 SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND NOT attnotnull AND NOT atthasdef
   AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype) AND attname NOT IN ($2, $3) ORDER BY attnum`,

@@ -2,7 +2,7 @@ package walsender
 
 // The type bytes of the messages on a replication connection; see "Message Formats" in the PostgreSQL manual.
 const (
-	CopyBothResponse = 'W'
+	copyBothResponse = 'W'
 	CopyData         = 'd'
 	CopyDone         = 'c'
 	CommandComplete  = 'C'

@@ -150,7 +150,7 @@ func (s *Stream) start(ctx context.Context, sql string, notice func(*pgconn.Noti
 		}
 
 		switch typ {
-		case CopyBothResponse:
+		case copyBothResponse:
 			return nil
 		case ErrorResponse:
 			return ServerError(body)

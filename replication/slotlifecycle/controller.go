@@ -196,7 +196,7 @@ func (ctl *Controller) withSlot(ctx context.Context, f func(*pgx.Conn, table.Inf
 
 // StorePolled implements batch.PolledRows.
 func (ctl *Controller) StorePolled(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
-	return ctl.polled.Store(ctx, conn, rows)
+	return ctl.polled.store(ctx, conn, rows)
 }
 
 // PolledRowDeleted implements batch.PolledRows.

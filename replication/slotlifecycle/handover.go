@@ -137,7 +137,7 @@ func (s *Start) Inherit(ctx context.Context, published []checkpoint.Pending) err
 	if err := s.lifecycle.polled.claim(ctx, s.sql, s.info.TableOID, 0); err != nil {
 		return err
 	}
-	return s.lifecycle.polled.Store(ctx, s.sql, published)
+	return s.lifecycle.polled.store(ctx, s.sql, published)
 }
 
 // PendingRows returns, in order, the ids of the rows that a copying session must publish from the table.

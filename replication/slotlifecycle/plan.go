@@ -7,7 +7,7 @@ type Inputs struct {
 	// Settings.
 	Keep      bool // RELAY_AFTER_PUBLISH=keep: the table does not show which rows were streamed
 	MayPoll   bool // RELAY_MODE=auto
-	Temporary bool // the table of walrelay compare
+	temporary bool // the table of walrelay compare
 
 	LeavingKeep bool // rows that RELAY_AFTER_PUBLISH=keep has published may still be pending
 
@@ -18,30 +18,30 @@ type Inputs struct {
 
 	// The contents of walrelay_state. The others are zero unless HasState is set.
 	HasState           bool
-	Phase              state.Phase
-	Moved              bool // the table is in another cluster, or is Replaced
-	Replaced           bool // the table has another OID or name
-	Gap                bool // a WAL gap is open
-	SlotWasLost        bool // that gap arose from the loss of the previous slot
-	Unrecovered        bool // the last gap, open or not, has missed events that the table does not show
-	UnfinishedSnapshot bool
+	phase              state.Phase
+	moved              bool // the table is in another cluster, or is Replaced
+	replaced           bool // the table has another OID or name
+	gap                bool // a WAL gap is open
+	slotWasLost        bool // that gap arose from the loss of the previous slot
+	unrecovered        bool // the last gap, open or not, has missed events that the table does not show
+	unfinishedSnapshot bool
 
 	// The memory of this process.
-	Streamed bool // it has streamed since it last polled
-	Prepared bool // Prepare has completed, and the slot has not moved since
+	streamed bool // it has streamed since it last polled
+	prepared bool // Prepare has completed, and the slot has not moved since
 
-	Answer Answer // to the Question of an earlier result
+	answer rowsAnswer // to the Question of an earlier result
 }
 
 // WithState returns f with the contents of walrelay_state.
 func (f Inputs) WithState(s state.State, record state.SlotRecord, gap state.Gap) Inputs {
-	f.Phase = s.Phase
-	f.Moved = s.Moved
-	f.Replaced = s.Replaced
-	f.UnfinishedSnapshot = record.UnfinishedSnapshot
-	f.Gap = gap.Open
-	f.SlotWasLost = gap.Open && gap.LostSlot()
-	f.Unrecovered = gap.Unrecovered()
+	f.phase = s.Phase
+	f.moved = s.Moved
+	f.replaced = s.Replaced
+	f.unfinishedSnapshot = record.UnfinishedSnapshot
+	f.gap = gap.Open
+	f.slotWasLost = gap.Open && gap.LostSlot()
+	f.unrecovered = gap.Unrecovered()
 	return f
 }
 
@@ -49,8 +49,8 @@ func (f Inputs) WithState(s state.State, record state.SlotRecord, gap state.Gap)
 type Action struct {
 	Step     Step
 	Question Question    // for Ask
-	Store    state.Phase // the phase to store before the step, if any
-	SlotGone bool        // warn that the slot was dropped while no relay ran
+	store    state.Phase // the phase to store before the step, if any
+	slotGone bool        // warn that the slot was dropped while no relay ran
 }
 
 // Step is the main part of an Action.
@@ -81,20 +81,20 @@ const (
 	ResumeSnapshot    Question = "slot is meant for snapshot" // with keep, at a first start that finds a slot
 )
 
-// Answer tells whether rows must be published from the table.
-type Answer uint8
+// rowsAnswer tells whether rows must be published from the table.
+type rowsAnswer uint8
 
 const (
-	NotAsked Answer = iota
-	Yes
-	No
+	notAsked rowsAnswer = iota
+	answerYes
+	answerNo
 )
 
-// Plan decides how a session starts. It returns Ask only if f.Answer is NotAsked.
+// Plan decides how a session starts. It returns Ask only if f.answer is notAsked.
 func Plan(f Inputs) Action {
 	a := planStart(f)
 	switch {
-	case f.LeavingKeep && f.Unrecovered: // marking would hide the missed rows
+	case f.LeavingKeep && f.unrecovered: // marking would hide the missed rows
 		return Action{Step: RecoverFirst}
 	case f.LeavingKeep && a.Step != Stream: // the table does not show which of its rows are published
 		return Action{Step: KeepFirst}
@@ -115,7 +115,7 @@ func (a Action) KeepRefusal(t state.Table) error {
 
 func planStart(f Inputs) Action {
 	switch {
-	case !f.Slot && f.Streamed:
+	case !f.Slot && f.streamed:
 		return Action{Step: Refuse}
 	case !f.HasState:
 		return planWithoutState(f)
@@ -128,17 +128,17 @@ func planStart(f Inputs) Action {
 }
 
 var (
-	streamAndStore = Action{Step: Stream, Store: state.Streaming}
-	pollAndStore   = Action{Step: PollFirst, Store: state.Polling}
-	copyAndStore   = Action{Step: CopyThenStream, Store: state.Copying}
+	streamAndStore = Action{Step: Stream, store: state.Streaming}
+	pollAndStore   = Action{Step: PollFirst, store: state.Polling}
+	copyAndStore   = Action{Step: CopyThenStream, store: state.Copying}
 )
 
 // depending returns the action for the answer to q, or asks q.
 func (f Inputs) depending(q Question, yes, no Action) Action {
-	switch f.Answer {
-	case Yes:
+	switch f.answer {
+	case answerYes:
 		return yes
-	case No:
+	case answerNo:
 		return no
 	}
 	return Action{Step: Ask, Question: q}
@@ -149,7 +149,7 @@ func planWithoutState(f Inputs) Action {
 	switch {
 	case f.Slot:
 		return Action{Step: Stream}
-	case f.Keep && !f.Temporary && !f.Publication: // if the publication exists, a relay may have run before and lost its slot
+	case f.Keep && !f.temporary && !f.Publication: // if the publication exists, a relay may have run before and lost its slot
 		return f.depending(PublishExisting, create, create) // rows can only be skipped, because nothing could poll them
 	}
 	return create
@@ -159,42 +159,42 @@ func planWithoutState(f Inputs) Action {
 // the slot lacks. The stored phase tells whether it lacks anything.
 func planSettling(f Inputs) Action {
 	switch {
-	case f.UnfinishedSnapshot: // it began with keep; its remaining rows are pending, and older than those in the slot
-		return Action{Step: CancelSnapshot, Store: state.Polling}
+	case f.unfinishedSnapshot: // it began with keep; its remaining rows are pending, and older than those in the slot
+		return Action{Step: CancelSnapshot, store: state.Polling}
 	case !f.Slot:
 		return planSettlingWithoutSlot(f)
-	case f.Phase == state.Unknown && !f.Gap: // an operator or a relay without walrelay_state created the slot
+	case f.phase == state.Unknown && !f.gap: // an operator or a relay without walrelay_state created the slot
 		return streamAndStore
-	case f.Gap && f.Phase == state.Streaming:
+	case f.gap && f.phase == state.Streaming:
 		// The rows that the stream missed are older than those in the slot. The polling session changes
 		// the phase, which shows it that no other relay has polled meanwhile.
 		return Action{Step: PollFirst}
-	case f.Gap && f.Phase != state.Polling:
+	case f.gap && f.phase != state.Polling:
 		return pollAndStore
-	case f.Replaced: // pending rows may predate the table's membership in the publication
+	case f.replaced: // pending rows may predate the table's membership in the publication
 		return f.depending(AnyPending, pollAndStore, streamAndStore)
-	case f.Phase == state.Streaming && f.Moved:
+	case f.phase == state.Streaming && f.moved:
 		return streamAndStore
-	case f.Phase == state.Streaming:
+	case f.phase == state.Streaming:
 		return Action{Step: Stream}
-	case f.Phase == state.Copying:
+	case f.phase == state.Copying:
 		return Action{Step: CopyThenStream}
-	case f.Phase == state.Polling && f.Prepared:
+	case f.phase == state.Polling && f.prepared:
 		return copyAndStore
 	}
 	return Action{Step: PollFirst}
 }
 
 func planSettlingWithoutSlot(f Inputs) Action {
-	gone := f.Phase != state.Unknown && f.Phase != state.Polling
+	gone := f.phase != state.Unknown && f.phase != state.Polling
 	switch {
 	case f.MayPoll:
-		return Action{Step: PollFirst, SlotGone: gone}
-	case f.Phase == state.Unknown:
-		create := Action{Step: CreateSlot, Store: state.Polling} // the phase keeps RELAY_EXISTING_ROWS from applying twice
+		return Action{Step: PollFirst, slotGone: gone}
+	case f.phase == state.Unknown:
+		create := Action{Step: CreateSlot, store: state.Polling} // the phase keeps RELAY_EXISTING_ROWS from applying twice
 		return f.depending(ApplyExistingRows, create, create)
 	}
-	return Action{Step: CreateSlot, SlotGone: gone}
+	return Action{Step: CreateSlot, slotGone: gone}
 }
 
 // planKeepWithSlot and planKeepWithoutSlot are for RELAY_AFTER_PUBLISH=keep. Streamed rows are not
@@ -202,17 +202,17 @@ func planSettlingWithoutSlot(f Inputs) Action {
 // from the table are marked if it has published_at; otherwise see snapshot.go.
 func planKeepWithSlot(f Inputs) Action {
 	switch {
-	case f.Phase == state.Copying, f.Phase == state.Polling && f.Prepared:
+	case f.phase == state.Copying, f.phase == state.Polling && f.prepared:
 		return copyAndStore
-	case f.Phase == state.Polling:
+	case f.phase == state.Polling:
 		return Action{Step: PollFirst}
-	case f.Gap && f.SlotWasLost:
+	case f.gap && f.slotWasLost:
 		// The slot has been recreated. It collects new events while the operator decides which of the
 		// rows inserted in between must be published.
 		return f.depending(PublishUnmarked, pollAndStore, streamAndStore)
-	case f.Phase == state.Unknown:
+	case f.phase == state.Unknown:
 		return f.depending(ResumeSnapshot, Action{Step: TakeSnapshot}, streamAndStore)
-	case f.Moved:
+	case f.moved:
 		return streamAndStore
 	}
 	return Action{Step: Stream}
@@ -225,7 +225,7 @@ func planKeepWithoutSlot(f Inputs) Action {
 		publish = Action{Step: TakeSnapshot}
 	}
 
-	switch f.Phase {
+	switch f.phase {
 	case state.Polling, state.Copying:
 		return create
 	case state.Unknown:

@@ -52,12 +52,12 @@ func condition(t *testing.T, flags map[string]*bool, text string) func() bool {
 func TestPlan(t *testing.T) {
 	var (
 		stream         = Action{Step: Stream}
-		storeStreaming = Action{Step: Stream, Store: state.Streaming}
+		storeStreaming = Action{Step: Stream, store: state.Streaming}
 		poll           = Action{Step: PollFirst}
-		storePolling   = Action{Step: PollFirst, Store: state.Polling}
-		storeCopying   = Action{Step: CopyThenStream, Store: state.Copying}
+		storePolling   = Action{Step: PollFirst, store: state.Polling}
+		storeCopying   = Action{Step: CopyThenStream, store: state.Copying}
 		create         = Action{Step: CreateSlot}
-		createOnce     = Action{Step: CreateSlot, Store: state.Polling}
+		createOnce     = Action{Step: CreateSlot, store: state.Polling}
 		snapshot       = Action{Step: TakeSnapshot}
 	)
 
@@ -80,12 +80,12 @@ func TestPlan(t *testing.T) {
 		{when: "!state !slot !streamed !keep|temporary|publication", want: create},
 		{when: "!state !slot !streamed keep !temporary !publication", question: PublishExisting, want: create, ifNo: create},
 
-		{when: "state !keep snapshot slot|!streamed", want: Action{Step: CancelSnapshot, Store: state.Polling}},
+		{when: "state !keep snapshot slot|!streamed", want: Action{Step: CancelSnapshot, store: state.Polling}},
 		{when: markNoSlot + "first !mayPoll", question: ApplyExistingRows, want: createOnce, ifNo: createOnce},
 		{when: markNoSlot + "first|polling mayPoll", want: poll},
 		{when: markNoSlot + "polling !mayPoll", want: create},
-		{when: markNoSlot + "copying|streaming mayPoll", want: Action{Step: PollFirst, SlotGone: true}},
-		{when: markNoSlot + "copying|streaming !mayPoll", want: Action{Step: CreateSlot, SlotGone: true}},
+		{when: markNoSlot + "copying|streaming mayPoll", want: Action{Step: PollFirst, slotGone: true}},
+		{when: markNoSlot + "copying|streaming !mayPoll", want: Action{Step: CreateSlot, slotGone: true}},
 		{when: markSlot + "first !gap", want: storeStreaming},
 		{when: markSlot + "first|copying gap", want: storePolling},
 		{when: markSlot + "streaming gap", want: poll},
@@ -113,9 +113,9 @@ func TestPlan(t *testing.T) {
 
 	var f Inputs
 	flags := map[string]*bool{
-		"keep": &f.Keep, "mayPoll": &f.MayPoll, "temporary": &f.Temporary, "slot": &f.Slot, "publication": &f.Publication, "publishedAt": &f.HasPublishedAt,
-		"state": &f.HasState, "moved": &f.Moved, "replaced": &f.Replaced, "gap": &f.Gap, "lost": &f.SlotWasLost, "snapshot": &f.UnfinishedSnapshot,
-		"streamed": &f.Streamed, "prepared": &f.Prepared,
+		"keep": &f.Keep, "mayPoll": &f.MayPoll, "temporary": &f.temporary, "slot": &f.Slot, "publication": &f.Publication, "publishedAt": &f.HasPublishedAt,
+		"state": &f.HasState, "moved": &f.moved, "replaced": &f.replaced, "gap": &f.gap, "lost": &f.slotWasLost, "snapshot": &f.unfinishedSnapshot,
+		"streamed": &f.streamed, "prepared": &f.prepared,
 	}
 	if fields := reflect.TypeFor[Inputs]().NumField(); fields != len(flags)+4 { // Phase, Answer and those of checkLeavingKeep
 		t.Fatalf("Facts has %d fields: add the new ones to this test", fields)
@@ -133,7 +133,7 @@ func TestPlan(t *testing.T) {
 	}
 
 	for name, phase := range phases {
-		f.Phase = phase
+		f.phase = phase
 		*terms[name] = true
 		combinations(flags, func() {
 			matches := 0
@@ -143,14 +143,14 @@ func TestPlan(t *testing.T) {
 				}
 
 				matches++
-				wants := [...]Action{NotAsked: row.want, Yes: row.want, No: row.want}
+				wants := [...]Action{notAsked: row.want, answerYes: row.want, answerNo: row.want}
 				if row.question != "" {
-					wants[NotAsked] = Action{Step: Ask, Question: row.question}
-					wants[No] = row.ifNo
+					wants[notAsked] = Action{Step: Ask, Question: row.question}
+					wants[answerNo] = row.ifNo
 				}
 
 				for answer, want := range wants {
-					f.Answer = Answer(answer)
+					f.answer = rowsAnswer(answer)
 					if got := Plan(f); got != want {
 						t.Fatalf("%s: Plan(%+v) = %+v, want %+v", row.when, f, got, want)
 					}
@@ -177,7 +177,7 @@ func checkLeavingKeep(t *testing.T, f Inputs, ordinary Action) {
 		want                 Action
 	}{{false, true, ordinary}, {true, false, intact}, {true, true, Action{Step: RecoverFirst}}} {
 		f.LeavingKeep = c.leaving
-		f.Unrecovered = c.unrecovered
+		f.unrecovered = c.unrecovered
 		if got := Plan(f); got != c.want {
 			t.Fatalf("Plan(%+v) = %+v, want %+v", f, got, c.want)
 		}

@@ -74,8 +74,8 @@ func (p *Polled) succeed(last state.LastLeader) {
 	}
 }
 
-// Store records published rows that are about to be settled outside the stream.
-func (p *Polled) Store(ctx context.Context, conn *pgx.Conn, published []checkpoint.Pending) error {
+// store records published rows that are about to be settled outside the stream.
+func (p *Polled) store(ctx context.Context, conn *pgx.Conn, published []checkpoint.Pending) error {
 	target := p.target.Load()
 	if target == nil || !p.shared.HasState() {
 		return nil

@@ -71,7 +71,7 @@ func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
 	if err := action.KeepRefusal(ctl.stateTable); err != nil {
 		return nil, err
 	}
-	if !f.HasState && !f.Temporary && action.Step != Refuse { // walrelay compare never uses the table
+	if !f.HasState && !f.temporary && action.Step != Refuse { // walrelay compare never uses the table
 		ctl.warnStateless(ctl.shared.WhyNoState())
 	}
 
@@ -81,9 +81,9 @@ func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
 			return nil, err
 		}
 
-		f.Answer = No
+		f.answer = answerNo
 		if yes {
-			f.Answer = Yes
+			f.answer = answerYes
 		}
 		action = Plan(f)
 	}
@@ -158,9 +158,9 @@ func (s *Start) checkSlot(ctx context.Context, status slot.Status) error {
 func (s *Start) inputs(status slot.Status) Inputs {
 	ctl := s.lifecycle
 	return Inputs{
-		Keep: !ctl.settles(), MayPoll: ctl.mayPoll, Temporary: s.shared.Outbox.Temporary, LeavingKeep: s.shared.LeavingKeep(),
+		Keep: !ctl.settles(), MayPoll: ctl.mayPoll, temporary: s.shared.Outbox.Temporary, LeavingKeep: s.shared.LeavingKeep(),
 		Slot: status.Slot, Publication: status.Publication, HasPublishedAt: s.info.HasPublishedAt, HasState: s.shared.HasState(),
-		Streamed: ctl.last.streamed, Prepared: ctl.setup.prepared != 0 && status.ConfirmedFlush == ctl.setup.prepared,
+		streamed: ctl.last.streamed, prepared: ctl.setup.prepared != 0 && status.ConfirmedFlush == ctl.setup.prepared,
 	}.WithState(s.stored, s.record, s.gap)
 }
 
@@ -194,11 +194,11 @@ func (s *Start) ask(ctx context.Context, q Question, status slot.Status) (yes bo
 
 // execute carries out the result of Plan.
 func (s *Start) execute(ctx context.Context, a Action, status slot.Status) (err error) {
-	if a.SlotGone {
+	if a.slotGone {
 		s.log.Warn("the slot is gone: publishing pending rows from the table, then creating a new slot", "slot", s.outbox.Names.Slot())
 	}
-	if a.Store != state.Unknown {
-		err = s.writeState(ctx, state.State{Phase: a.Store})
+	if a.store != state.Unknown {
+		err = s.writeState(ctx, state.State{Phase: a.store})
 	}
 	if a.Step == PollFirst {
 		return errors.Join(ErrNeedsPolling, err)

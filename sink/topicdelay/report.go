@@ -21,14 +21,14 @@ const (
 type Report struct {
 	Cause  Cause
 	Topics []string
-	Err    error // of the first topic
+	err    error // of the first topic
 }
 
 // Group combines the result of Tracker.Current.
 func Group(delays []Delay) (reports []Report) {
 	for i, d := range delays {
 		if i == 0 || delays[i-1].Cause != d.Cause {
-			reports = append(reports, Report{Cause: d.Cause, Err: d.Err})
+			reports = append(reports, Report{Cause: d.Cause, err: d.Err})
 		}
 		last := &reports[len(reports)-1]
 		last.Topics = append(last.Topics, d.Topic)
@@ -38,7 +38,7 @@ func Group(delays []Delay) (reports []Report) {
 
 func (r Report) String() string {
 	if r.Cause == Series {
-		return fmt.Sprintf("events keep naming new topics that the relay cannot write to, such as %v", r.Err)
+		return fmt.Sprintf("events keep naming new topics that the relay cannot write to, such as %v", r.err)
 	}
 
 	topics := "topic " + List(r.Topics)
@@ -54,7 +54,7 @@ func (r Report) String() string {
 		Partition:     "a partition is unavailable in",
 	}
 
-	return fmt.Sprintf("%s %s: %v", problems[r.Cause], topics, r.Err)
+	return fmt.Sprintf("%s %s: %v", problems[r.Cause], topics, r.err)
 }
 
 // Advice returns the next step. command builds a command line, and canPause is whether the relay can store the rows of a paused topic.
@@ -73,7 +73,7 @@ func (r Report) Advice(command func(args string) string, canPause bool) string {
 	case r.Cause == NoSchema:
 		return "restore the registry, or the relay's access to it; if only this subject fails, see " + runbook
 	case r.Cause == Partition:
-		return PartitionAdvice(r.Err, "restore the partition's brokers")
+		return PartitionAdvice(r.err, "restore the partition's brokers")
 	case r.Cause == Series, len(r.Topics) > Many:
 		return FloodAdvice + "; otherwise create the topics, or grant access to them"
 	}
