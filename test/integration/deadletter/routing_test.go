@@ -223,9 +223,10 @@ func TestWaitingDeadLettersAreNotIgnored(t *testing.T) {
 			fixture.Contains(t, f.Walrelay(t, 1, "doctor"), "dead letters wait in")
 		}
 
-		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter RENAME id TO other")
-		refused("walrelay migrate up")
-		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter RENAME other TO id")
+		f.DB.Exec(t, "ALTER TABLE outbox ADD other uuid NOT NULL DEFAULT gen_random_uuid()")
+		f.Setenv("OUTBOX_COLUMN_EVENT_ID", "other")
+		refused("identifies rows by other columns")
+		f.Setenv("OUTBOX_COLUMN_EVENT_ID", "event_id")
 		f.Setenv("RELAY_ON_POISON", "halt")
 		refused("RELAY_ON_POISON=dead-letter")
 		sendRequest(t, f, "discard", "true")
