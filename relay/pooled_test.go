@@ -100,7 +100,8 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 		defer queries.CloseIdle()
 
 		close(assigned)
-		o.Internal = control.Options{Queries: queries, Retention: queries, Workers: 1, Assigned: assigned, TableOID: tableOID, TableRemoved: func() bool { return false }}
+		o.Internal = control.Options{Queries: queries, Retention: queries, Workers: 1, Assigned: assigned, TableOID: tableOID,
+			TableRemoved: func() bool { return false }}
 		workers, err := Admin(o).NewPool()
 		must(err)
 		o.Registry = nil
