@@ -16,7 +16,7 @@ var ErrWaits = errors.New("an earlier event of its key is dead-lettered")
 
 var (
 	errNoID       = errors.New("it has no id: its record lacks the header event_id")
-	errNoHandler  = errors.New("inbox: Consumer.Handle is nil")
+	errNoHandler  = errors.New("inbox: Consumer.Handle is nil: set it or HandleBatch")
 	errConnClosed = errors.New("a single connection does not reconnect; use a pool")
 )
 

@@ -33,6 +33,22 @@ func ExampleConsumer() {
 	_ = run
 }
 
+// Insert the invoices of up to 100 events with one statement.
+func ExampleConsumer_batches() {
+	run := func(ctx context.Context, in *inbox.Inbox[pgx.Tx]) error {
+		billing := inbox.Consumer[pgx.Tx]{Inbox: in, HandleBatch: func(ctx context.Context, tx pgx.Tx, events []inbox.Event) error {
+			var orders []string
+			for _, e := range events {
+				orders = append(orders, e.AggregateID)
+			}
+			_, err := tx.Exec(ctx, "INSERT INTO invoices (order_id) SELECT unnest($1::text[])", orders)
+			return err
+		}}
+		return billing.Run(ctx, kgo.SeedBrokers("localhost:9092"), kgo.ConsumeTopics("shop.order.created"))
+	}
+	_ = run
+}
+
 // A payload that cannot be parsed is dead-lettered at once. A failed statement gets all its tries.
 func ExamplePermanent() {
 	handle := func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {

@@ -32,7 +32,7 @@ const envDeployment = "INBOX_TEST_DEPLOYMENT"
 type deployment struct {
 	Name, Database, Brokers string
 	Failing, Healthy        string // topics
-	Tries                   int
+	Tries, BatchSize        int
 	Corrected               bool
 }
 
@@ -66,6 +66,8 @@ func runDeployment(settings string) error {
 		return err
 	}
 	c := inbox.Consumer[pgx.Tx]{Inbox: in, Handle: d.handle, Tries: d.Tries, Log: slog.New(slog.NewTextHandler(io.Discard, nil))}
+	c.BatchSize = d.BatchSize
+	c.BatchTimeout = time.Hour
 	return c.Run(ctx, kgo.SeedBrokers(strings.Split(d.Brokers, ",")...), kgo.ConsumeTopics(d.Failing, d.Healthy), kgo.ConsumerGroup(d.Failing),
 		kgo.SessionTimeout(6*time.Second), kgo.HeartbeatInterval(500*time.Millisecond))
 }
@@ -155,6 +157,7 @@ func (w *eventWriter) writeSteadily(t testing.TB, producer *kgo.Client, interval
 type incident struct {
 	failing   int // events, a multiple of 8
 	tries     int
+	batchSize int
 	goodEvery time.Duration // on the healthy topic
 }
 
@@ -176,6 +179,7 @@ func (in incident) run(t testing.TB) (db *harness.Database, storing, recovery ti
 
 	// The healthy topic has most of the partitions, so each consumer gets some of them.
 	d := deployment{Database: db.URL(), Brokers: kafka.Brokers(), Failing: kafka.Topic(t, 4), Healthy: kafka.Topic(t, 6), Tries: in.tries}
+	d.BatchSize = in.batchSize
 	orders := eventWriter{topic: d.Failing, sequences: map[string]int{}}
 	users := eventWriter{topic: d.Healthy, sequences: map[string]int{}}
 
@@ -241,6 +245,11 @@ func (in incident) run(t testing.TB) (db *harness.Database, storing, recovery ti
 func TestBadDeployment(t *testing.T) {
 	t.Parallel()
 	incident{failing: 400, tries: 2, goodEvery: 100 * time.Millisecond}.run(t)
+}
+
+func TestBadDeploymentWithBatches(t *testing.T) {
+	t.Parallel()
+	incident{failing: 400, tries: 2, batchSize: 100, goodEvery: 100 * time.Millisecond}.run(t)
 }
 
 var failingEvents = flag.Int("failing", 50_000, "number of failing events in BenchmarkBadDeployment")

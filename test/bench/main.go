@@ -57,6 +57,7 @@ type options struct {
 	tenantCases  []string
 	poolWorkers  []int // in the distant case of section "tenants"
 	auditEvents  int   // events in section "audit"
+	inboxEvents  int   // events in section "inbox"
 
 	phases          []string // of the sections "peers" and "messages"
 	transactionRows int      // of their backlog
@@ -79,6 +80,7 @@ func sections() []section {
 		{"encodings", "catch-up as Avro and Protobuf, compared with plain JSON", (*bench).encodings},
 		{"codecs", "catch-up and latency with KAFKA_COMPRESSION=auto, snappy, gzip and none", (*bench).codecs},
 		{"audit", "walrelay audit, compared with only consuming the records", (*bench).audit},
+		{"inbox", "the Go consumer's catch-up: a transaction per event, shared transactions, and a batch handler", (*bench).inbox},
 		{"pipelines", "12 databases in one process, compared with 12 processes", (*bench).pipelines},
 		{"tenants", "pooled tenant schemas: cost, latency, isolation, restarts, and the delay of a new one", (*bench).tenants},
 		{"shards", "polling throughput and walsender CPU with RELAY_SHARDS", (*bench).shards},
@@ -183,6 +185,7 @@ func parseFlags(args []string) (options, error) {
 	workers := f.String("workers", "4,16", "values of RELAY_POOL_WORKERS in the distant case of section tenants")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")
+	f.IntVar(&o.inboxEvents, "inbox-events", 30_000, "events of section inbox")
 	drillEvents := f.String("drill-events", "100000,1000000", "sizes of the incidents in section drill")
 	incidents := f.String("incidents", strings.Join(incidentNames(), ","), "incidents of section drill")
 	f.StringVar(&o.drillEnv, "drill-env", "", "relay settings for section drill, as NAME=value separated by spaces")
@@ -211,8 +214,8 @@ func parseFlags(args []string) (options, error) {
 	if err := errors.Join(errs[:]...); err != nil {
 		return o, err
 	}
-	if o.busyRows < 1000 || o.transactionRows < 1 {
-		return o, errors.New("invalid arguments: need --busy-rows >= 1000 and --transaction-rows >= 1")
+	if o.busyRows < 1000 || o.inboxEvents < 1000 || o.transactionRows < 1 {
+		return o, errors.New("invalid arguments: need --busy-rows >= 1000, --inbox-events >= 1000 and --transaction-rows >= 1")
 	}
 	if o.rows < 1000 || o.rounds < 1 || o.warmUp < 0 || o.duration < time.Second || o.kafka != "real" && o.kafka != "fake" || f.NArg() > 0 {
 		return o, errors.New("invalid arguments: need --rows >= 1000, --for >= 1s, --rounds >= 1, --warm-up >= 0s, --kafka real or" +

@@ -1,0 +1,209 @@
+package inbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+)
+
+const (
+	defaultBatchSize    = 100
+	defaultBatchTimeout = 2 * time.Second // above PostgreSQL's default deadlock_timeout, so that a deadlock is reported as one
+	maxBatchBytes       = 4 << 20
+	// After a failed batch, its partition handles events singly for this multiple of the time that was lost.
+	// Partitions that update the same rows would otherwise spend most of their time in deadlocks.
+	failedBatchFactor = 10
+)
+
+// batchPace decides how many events of a partition share the next transaction. A batch claims all its events
+// first, so it cannot commit early if its time runs out. Its size therefore follows the speed of the previous
+// one, and the first batch has a single event.
+type batchPace struct {
+	size     int
+	singles  int // events of a failed batch that remain to be handled singly
+	resumeAt time.Time
+}
+
+// next returns the most events that the next batch may have, or zero if the next event must be handled singly.
+func (b *batchPace) next(now time.Time) int {
+	if b.singles > 0 {
+		b.singles--
+		return 0
+	}
+	if now.Before(b.resumeAt) {
+		return 0
+	}
+	return max(b.size, 1)
+}
+
+// committed sizes the next batch for half of the timeout.
+func (b *batchPace) committed(events int, took, timeout time.Duration, maxSize int) {
+	fitting := float64(events) * float64(timeout/2) / float64(max(took, 1))
+	b.size = int(min(math.Ceil(fitting), float64(maxSize)))
+}
+
+func (b *batchPace) failed(events int, took time.Duration, now time.Time) {
+	*b = batchPace{singles: events, resumeAt: now.Add(failedBatchFactor * took)}
+}
+
+// handleBatchFunc is the type of session.handleBatch.
+type handleBatchFunc func(context.Context, *partition, []*queuedEvent) bool
+
+// batches returns handleBatch, or nil if each event has its own transaction.
+func (s *session[Tx]) batches() handleBatchFunc {
+	if s.batchSize <= 1 || s.handler == nil {
+		return nil
+	}
+	return s.handleBatch
+}
+
+// handleBatch reports whether it has handled all of events in one transaction. A failure counts as no try, because
+// the event that caused it is unknown. That includes a blocked key and an invalid id, which session.handle deals with.
+func (s *session[Tx]) handleBatch(ctx context.Context, p *partition, events []*queuedEvent) bool {
+	claimed, took, err := s.attemptBatch(ctx, events)
+	if err != nil {
+		p.pace.failed(len(events), took, time.Now())
+		if ctx.Err() == nil {
+			s.logFailedBatch(events, err)
+		}
+		return false
+	}
+
+	p.pace.committed(len(events), took, s.batchTimeout, s.batchSize)
+	if claimed > 0 {
+		s.endFailureRun(p)
+	}
+	return true
+}
+
+func (s *session[Tx]) logFailedBatch(events []*queuedEvent, err error) {
+	first := events[0]
+	log := s.log.With("topic", first.Topic, "partition", first.Partition, "offset", first.Offset, "events", len(events))
+	if cause, panicked := errors.AsType[panicError](err); panicked {
+		log = log.With("stack", cause.stack)
+	}
+	log.Warn("batch failed; its events will be handled one at a time", "error", err)
+}
+
+// attemptBatch returns the number of new events, and the time that they took without the wait for a connection and the commit.
+func (s *session[Tx]) attemptBatch(ctx context.Context, events []*queuedEvent) (claimed int, took time.Duration, err error) {
+	release, err := s.handlerLock.acquire(ctx)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer release()
+
+	err = s.inbox.begin(ctx, func(tx Tx) (err error) {
+		began := time.Now()
+		claimed, err = s.applyBatch(ctx, tx, events)
+		took = time.Since(began)
+		if err != nil && took >= s.batchTimeout {
+			return fmt.Errorf("exceeded BatchTimeout of %s: %w", s.batchTimeout, err)
+		}
+		return err
+	})
+	return claimed, took, err
+}
+
+// applyBatch claims events, and passes the new ones to the handler within the batch's time limit.
+func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEvent) (claimed int, err error) {
+	limit, cancel := context.WithTimeout(ctx, s.batchTimeout)
+	defer cancel()
+
+	// One event alone would be no faster after a rollback. pgx closes the connection of a canceled
+	// statement, which would stop a consumer that has no other.
+	if len(events) > 1 && !s.inbox.singleConn {
+		ctx = limit
+	}
+
+	fresh, err := s.inbox.claimBatch(ctx, tx, events)
+	if err != nil || len(fresh) == 0 {
+		return 0, err
+	}
+
+	if s.batchHandler != nil {
+		return len(fresh), s.guard(fresh[0], func() error { return s.batchHandler(ctx, tx, cloneAll(fresh)) })
+	}
+
+	for i, e := range fresh {
+		if i > 0 && limit.Err() != nil {
+			return 0, limit.Err()
+		}
+		if err := s.callHandler(ctx, tx, e); err != nil {
+			return 0, fmt.Errorf("event %s: %w", e.ID, err)
+		}
+	}
+	return len(fresh), nil
+}
+
+func cloneAll(events []Event) []Event {
+	clones := make([]Event, len(events))
+	for i, e := range events {
+		clones[i] = e.clone()
+	}
+	return clones
+}
+
+// claimBatchSQL calls the claim function for each element of four arrays, and returns a 1 or a 0 for each. PostgreSQL
+// evaluates a volatile function in the order of ORDER BY, so the first copy of an event is the new one.
+func claimBatchSQL(function, columns string) string {
+	var arrays []string
+	for n := 2; n <= 5; n++ {
+		arrays = append(arrays, fmt.Sprintf("pg_catalog.unnest($%d::pg_catalog.text::pg_catalog.text[])", n))
+	}
+
+	return "SELECT pg_catalog.array_to_string(ARRAY(SELECT " + function + "(" + texts(1) + ", " + columns + ")::int FROM ROWS FROM (" +
+		strings.Join(arrays, ", ") + ") WITH ORDINALITY e (id, topic, key, source, n) ORDER BY n), '')"
+}
+
+// claimBatch claims events with one statement, and returns those that are new.
+func (in *Inbox[Tx]) claimBatch(ctx context.Context, tx Tx, events []*queuedEvent) (fresh []Event, err error) {
+	query := in.calls.claimBatch
+	var ids, topics, keys, sources textArray
+	for _, e := range events {
+		source := e.source()
+		if source != "" {
+			query = in.calls.claimBatchFrom // only if needed, as in claim
+		}
+
+		ids.add(&e.ID)
+		topics.add(&e.Topic)
+		keys.add(encodeKey(e.Key))
+		sources.add(&source)
+	}
+
+	stop := in.warnIfWaiting(events[0].ID, events[0].Topic)
+	defer stop()
+
+	var isNew string
+	if err := in.row(ctx, tx, query, in.consumer, ids.String(), topics.String(), keys.String(), sources.String()).Scan(&isNew); err != nil {
+		return nil, fmt.Errorf("claim: %w", explain(err))
+	}
+
+	fresh = make([]Event, 0, len(events))
+	for i, e := range events {
+		if isNew[i] == '1' {
+			fresh = append(fresh, e.Event)
+		}
+	}
+	return fresh, nil
+}
+
+// textArray builds the literal of a text[], because the drivers of database/sql have no common way to pass an array.
+// JSON would replace invalid UTF-8, and could thereby turn two ids into one.
+type textArray struct{ elements []string }
+
+var arrayEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
+
+func (a *textArray) add(text *string) {
+	if text == nil {
+		a.elements = append(a.elements, "NULL")
+		return
+	}
+	a.elements = append(a.elements, `"`+arrayEscaper.Replace(*text)+`"`)
+}
+
+func (a *textArray) String() string { return "{" + strings.Join(a.elements, ",") + "}" }
