@@ -185,7 +185,7 @@ func parseFlags(args []string) (options, error) {
 	workers := f.String("workers", "4,16", "values of RELAY_POOL_WORKERS in the distant case of section tenants")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")
-	f.IntVar(&o.inboxEvents, "inbox-events", 30_000, "events of section inbox")
+	f.IntVar(&o.inboxEvents, "inbox-events", 20_000, "events of section inbox")
 	drillEvents := f.String("drill-events", "100000,1000000", "sizes of the incidents in section drill")
 	incidents := f.String("incidents", strings.Join(incidentNames(), ","), "incidents of section drill")
 	f.StringVar(&o.drillEnv, "drill-env", "", "relay settings for section drill, as NAME=value separated by spaces")
