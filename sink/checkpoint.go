@@ -28,6 +28,9 @@ const (
 	// checkpointFetchBytes lets a fetch finish within resumeTimeout on a slow link. Kafka returns the
 	// first batch even if it is larger.
 	checkpointFetchBytes = 512 << 10
+
+	// emptyFetchPatience is how long a broker must withhold records before the log counts as damaged.
+	emptyFetchPatience = resumeTimeout / 2
 )
 
 var errUndecodable = errors.New("cannot decode the records")
@@ -216,35 +219,13 @@ func (l checkpointLog) fetch(ctx context.Context, offset int64) (*kmsg.FetchResp
 	ctx, done := context.WithTimeout(ctx, resumeTimeout)
 	defer done()
 
-	partition := kmsg.NewFetchRequestTopicPartition()
-	partition.Partition = checkpointPartition
-	partition.FetchOffset = offset
-	partition.PartitionMaxBytes = checkpointFetchBytes
-
-	topic := kmsg.NewFetchRequestTopic()
-	topic.Topic = checkpointTopic
-	topic.TopicID = l.topicID
-	topic.Partitions = append(topic.Partitions, partition)
-
-	req := kmsg.NewPtrFetchRequest()
-	req.MinBytes = 1
-	req.MaxBytes = checkpointFetchBytes
-	req.SessionEpoch = -1
-	req.Topics = append(req.Topics, topic)
-
-	resp, err := l.leader.RetriableRequest(ctx, kafkafetch.Compatible(req))
-	if err != nil {
-		return nil, err
+	req := kafkafetch.Request{
+		Topic:     checkpointTopic,
+		TopicID:   l.topicID,
+		Partition: checkpointPartition,
+		Offset:    offset,
+		MaxBytes:  checkpointFetchBytes,
+		Patience:  emptyFetchPatience,
 	}
-
-	r := resp.(*kmsg.FetchResponse)
-	if err := kerr.ErrorForCode(r.ErrorCode); err != nil {
-		return nil, err
-	}
-	if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
-		return nil, kerr.UnknownTopicOrPartition
-	}
-
-	p := &r.Topics[0].Partitions[0]
-	return p, kerr.ErrorForCode(p.ErrorCode)
+	return req.Send(ctx, l.leader)
 }

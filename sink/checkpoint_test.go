@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -81,6 +82,14 @@ func TestUnreadableCheckpointIsAProblem(t *testing.T) {
 	damaged[len(damaged)-2]++
 
 	s := startEventStream(t, kversion.Stable())
+	var current atomic.Pointer[answer]
+	s.k.fake.ControlKey(kmsg.Fetch.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
+		s.k.fake.KeepControl()
+		response := request.ResponseKind().(*kmsg.FetchResponse)
+		response.Topics = []kmsg.FetchResponseTopic{{Partitions: []answer{*current.Load()}}}
+		return response, nil, true
+	})
+
 	for name, c := range map[string]struct {
 		answer  answer
 		problem bool
@@ -95,12 +104,7 @@ func TestUnreadableCheckpointIsAProblem(t *testing.T) {
 		"timeout":             {answer{ErrorCode: kerr.RequestTimedOut.Code}, false},
 		"missing ACL":         {answer{ErrorCode: kerr.TopicAuthorizationFailed.Code}, false}, // doctor has a check of its own
 	} {
-		s.k.fake.ControlKey(kmsg.Fetch.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
-			response := request.ResponseKind().(*kmsg.FetchResponse)
-			response.Topics = []kmsg.FetchResponseTopic{{Partitions: []answer{c.answer}}}
-			return response, nil, true
-		})
-
+		current.Store(&c.answer)
 		problem, hint, err := s.cfg.CheckCheckpoint(t.Context(), s.k.client, "shard")
 		if (problem != "") != c.problem || (hint != "") != c.problem || (err == nil) != c.problem {
 			t.Errorf("%s: got problem %q, hint %q and error %v", name, problem, hint, err)
@@ -113,10 +117,37 @@ func TestUnreadableCheckpointIsAProblem(t *testing.T) {
 	}
 }
 
+// A healthy broker can return no records below its high watermark, and omits the partition if a quota is exceeded.
+func TestEmptyFetchIsRepeated(t *testing.T) {
+	t.Parallel()
+	s := startEventStream(t, kversion.Stable())
+	empty := []kmsg.FetchResponseTopic{{Partitions: []kmsg.FetchResponseTopicPartition{{HighWatermark: 100}}}}
+	answers := [][]kmsg.FetchResponseTopic{empty, nil, empty}
+	s.k.fake.ControlKey(kmsg.Fetch.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
+		if request.(*kmsg.FetchRequest).MaxWaitMillis == 0 {
+			t.Error("the broker may not wait for records")
+		}
+
+		response := request.ResponseKind().(*kmsg.FetchResponse)
+		response.Topics = answers[0]
+		answers = answers[1:]
+		s.k.fake.KeepControl()
+		if len(answers) == 0 {
+			s.k.fake.DropControl()
+		}
+		return response, nil, true
+	})
+
+	if saved := s.resume(t, "shard"); saved.Position.XID != 1 {
+		t.Errorf("the checkpoint follows event %d, want 1", saved.Position.XID)
+	}
+}
+
 func TestAdviceForDamagedCheckpointTopic(t *testing.T) {
 	t.Parallel()
 	s := startEventStream(t, kversion.Stable())
 	s.k.fake.ControlKey(kmsg.Fetch.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
+		s.k.fake.KeepControl()
 		response := request.ResponseKind().(*kmsg.FetchResponse)
 		response.Topics = []kmsg.FetchResponseTopic{{Partitions: []kmsg.FetchResponseTopicPartition{{HighWatermark: 100}}}}
 		return response, nil, true
@@ -126,7 +157,7 @@ func TestAdviceForDamagedCheckpointTopic(t *testing.T) {
 	}
 
 	const create = "--create --topic walrelay.checkpoints --partitions 1 --config cleanup.policy=compact)"
-	hint := new(Config).unreadableTopicHint(errUndecodable)
+	hint := new(Config).unreadableTopicHint(errUndecodable, 1)
 	if !strings.Contains(hint, create+", and start") || !strings.Contains(hint, "a key can end on an older event") {
 		t.Errorf("without KAFKA_TOPIC_CREATE, the advice is: %s", hint)
 	}

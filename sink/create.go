@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/sink/newtopic"
 )
 
 // maxCreatePause limits the pause after a slow attempt to create a topic. An attempt blocks all lookups, so the pause lets
@@ -39,18 +42,18 @@ func (c *Config) newTopic(name string, minimal bool) kmsg.CreateTopicsRequestTop
 }
 
 // createCommand returns the command with which an operator creates a topic.
-func (c *Config) createCommand(name string) string {
+func (c *Config) createCommand(name string, brokers int) string {
 	command := c.toolCommand("kafka-topics.sh") + " --create --topic " + name
 	if name == checkpointTopic {
 		command += " --partitions 1 --config cleanup.policy=compact"
 	}
-	return command
+	return command + newtopic.ReplicationFlags(c.newTopic(name, true), brokers)
 }
 
 // create creates the missing topics and schedules another lookup. A refusal can set topic.found. It returns an error
 // only if ctx is canceled.
 func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
-	req := kmsg.NewPtrCreateTopicsRequest()
+	req := kmsg.NewCreateTopicsRequest()
 	req.TimeoutMillis = int32(createTimeout.Milliseconds())
 
 	for name, t := range missing {
@@ -61,7 +64,7 @@ func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
 	defer cancel()
 
 	began := time.Now()
-	resp, err := req.RequestWith(attempt, ts.p.client.Load())
+	results, err := newtopic.Create(attempt, ts.p.client.Load(), req, ts.brokers)
 	took := time.Since(began)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -70,13 +73,13 @@ func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
 
 		ts.unansweredAt.Store(new(time.Now()))
 		for _, t := range missing {
-			ts.retryCreate(t, err, took)
+			if !slices.ContainsFunc(results, func(r kmsg.CreateTopicsResponseTopic) bool { return r.Topic == t.name }) {
+				ts.retryCreate(t, err, took)
+			}
 		}
-		return nil
 	}
 
-	for i := range resp.Topics {
-		r := &resp.Topics[i]
+	for _, r := range results {
 		t := missing[r.Topic]
 		if t == nil {
 			continue

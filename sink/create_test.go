@@ -2,6 +2,7 @@ package sink
 
 import (
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -57,6 +58,26 @@ func TestCheckpointTopicOnManagedService(t *testing.T) {
 		if c.Key == "cleanup.policy" && c.MaybeValue() != "compact" || c.Key == "segment.bytes" && c.MaybeValue() == "8388608" {
 			t.Errorf("%s is %s", c.Key, c.MaybeValue())
 		}
+	}
+}
+
+func TestCreatedTopicsAreReplicated(t *testing.T) {
+	t.Parallel()
+	k := startFake(t, kfake.NumBrokers(3))
+	p := start(t, k, nil)
+	for token, topic := range []string{"events", checkpointTopic} {
+		p.send(uint64(token), topic, "k", "v")
+		if info := p.topics.get(topic).info.Load(); info.replicas != 3 || info.minInSync != 2 {
+			t.Errorf("%s has %d replicas and min.insync.replicas=%d", topic, info.replicas, info.minInSync)
+		}
+	}
+	p.expectRisk(lowMinInSync, 0, 0)
+
+	manual := start(t, k, func(c *Config) { c.TopicCreate = false })
+	manual.mustQueue(0, "manual", "k", "v")
+	manual.log.await(t, "topic cannot be written to")
+	if !strings.Contains(manual.log.String(), "--topic manual --replication-factor 3 --config min.insync.replicas=2)") {
+		t.Error("the advised command does not replicate the topic")
 	}
 }
 

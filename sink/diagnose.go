@@ -16,7 +16,7 @@ const CheckpointTopic = checkpointTopic
 // TransactionTimeout is the timeout that the producer requests for its Kafka transactions.
 const TransactionTimeout = transactionTimeout
 
-// NewTopic returns the request with which the producer creates a topic. For CheckpointTopic it has
+// NewTopic returns the request that the producer passes to newtopic.Create. For CheckpointTopic it has
 // only the settings that the producer cannot do without.
 func (c *Config) NewTopic(name string) kmsg.CreateTopicsRequestTopic { return c.newTopic(name, true) }
 
@@ -32,7 +32,7 @@ func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard 
 	key := c.transactionalID(shard)
 	value, err := peekCheckpoint(ctx, client, key)
 	if isLastingReadError(err) {
-		return fmt.Sprintf("topic %s cannot be read: %v", checkpointTopic, err), c.unreadableTopicHint(err), nil
+		return fmt.Sprintf("topic %s cannot be read: %v", checkpointTopic, err), c.unreadableTopicHint(err, len(client.DiscoveredBrokers())), nil
 	}
 	if err != nil {
 		return "", "", err
@@ -61,12 +61,12 @@ func isDamagedLog(err error) bool {
 }
 
 // unreadableTopicHint does not suggest a new transactional id, whose search would meet the same batch.
-func (c *Config) unreadableTopicHint(err error) string {
+func (c *Config) unreadableTopicHint(err error, brokers int) string {
 	if !isDamagedLog(err) {
 		return "see the log of the broker that leads its partition 0"
 	}
 
-	create := "create it again (" + c.createCommand(checkpointTopic) + ")"
+	create := "create it again (" + c.createCommand(checkpointTopic, brokers) + ")"
 	if c.TopicCreate {
 		create += " unless their ACLs let them do that"
 	}

@@ -14,7 +14,8 @@
 //	----------------  ---------------------------------------------------------------------------
 //	The caller        Validates a record against its topic's cached metadata, and submits it. If
 //	                  there is none, it requests a lookup and gets ErrPending.
-//	kgo's callbacks   Receive each record's result. With at-least-once, they call the Acker.
+//	kgo's callbacks   Receive each record's result. With at-least-once, they call the Acker, and
+//	                  submit the records that have waited for a quiet partition.
 //	topics.run        Looks up and creates topics, loads schemas, and replaces the client.
 //	flusher.run       With at-least-once, decides when to send the batches that are not full.
 //	transactions.run  With exactly-once, passes the submitted records to kgo, commits them with
@@ -45,7 +46,8 @@
 // While a topic is pending, Produce returns ErrPending. With at-least-once, the caller can then
 // leave the record in the topic's queue, so that other topics proceed. An unwritable topic rejects
 // its records at once. After a record has failed, its generation also fails the topic's later records,
-// which would otherwise overtake it; see order.go.
+// which would otherwise overtake it; see order.go. After a silence, a partition's first record is sent
+// alone; see quiet.go.
 //
 // # Replacing the client
 //

@@ -35,6 +35,7 @@ type Entry struct {
 
 	generation *generation // shared with the topic's other records, which fail together with this one
 	number     int64       // in the generation, from 1; 0 for a trial
+	partition  int         // as quietPartitions has predicted it
 
 	queuedAt    time.Time
 	recordName  []byte           // see Schemas.AppendRecordName
@@ -51,22 +52,43 @@ type Entry struct {
 // block.
 func (e *Entry) onProduced(_ *kgo.Record, err error) {
 	if err == nil {
-		e.p.recordSuccess(e.topic, e.producedAt)
-	} else {
-		err = e.generation.cause(e.number, err)
-		// Fail the topic's later records too, to preserve order. The exception is a trial (a record
-		// sent alone to test write access) that was denied: it is queued again below.
-		if !e.trial || Classify(err) != Topic {
-			e.generation.cancel(err)
-		}
-
-		err = e.p.wrapAbandoned(e.explain(err))
-		e.p.recordFailure(e.topic, err)
-		if e.Record.Placed { // a lagging broker may have given kgo an old partition count
-			e.p.client.Load().ForceMetadataRefresh()
-		}
+		now := time.Now()
+		e.topic.quiet.acknowledged(e, now)
+		e.p.recordSuccess(e.topic, now.Sub(e.producedAt))
+		e.finish(nil)
+		return
 	}
 
+	err = e.generation.cause(e.number, err)
+	e.cancelGeneration(err) // first, or a later record could find the partition idle and be sent
+	waiting := e.topic.quiet.failed(e)
+
+	e.fail(err)
+	for _, next := range waiting {
+		next.cancelGeneration(err)
+		next.fail(err)
+	}
+}
+
+// cancelGeneration fails the topic's later records too, to preserve order. The exception is a trial (a
+// record sent alone to test write access) that was denied: finish queues it again.
+func (e *Entry) cancelGeneration(err error) {
+	if !e.trial || Classify(err) != Topic {
+		e.generation.cancel(err)
+	}
+}
+
+func (e *Entry) fail(err error) {
+	err = e.p.wrapAbandoned(e.explain(err))
+	e.p.recordFailure(e.topic, err)
+	if e.Record.Placed { // a lagging broker may have given kgo an old partition count
+		e.p.client.Load().ForceMetadataRefresh()
+	}
+	e.finish(err)
+}
+
+// finish reports the result of an at-least-once record, or queues a denied trial again.
+func (e *Entry) finish(err error) {
 	if !e.trial {
 		e.report(err)
 		return
@@ -89,9 +111,9 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 	p.topics.enqueue(t)
 }
 
-func (p *Producer) recordSuccess(t *topic, producedAt time.Time) {
+func (p *Producer) recordSuccess(t *topic, took time.Duration) {
 	p.metrics.acked.Add(1)
-	p.metrics.ackSeconds.Observe(time.Since(producedAt).Seconds())
+	p.metrics.ackSeconds.Observe(took.Seconds())
 	p.topics.clearDenied(t)
 }
 

@@ -36,6 +36,7 @@ func offline(tb testing.TB) *Producer {
 	}
 	tb.Cleanup(func() { p.Close(tb.Context()) })
 	p.topics.get("t").info.Store(&topicInfo{limit: 1000012})
+	p.topics.get("t").quiet.setPartitions("t", 6, p.caller.partitioner)
 	return p
 }
 
@@ -49,6 +50,7 @@ func cycle(tb testing.TB, p *Producer, to Acker, rec *router.Record, err error) 
 	if err := p.admit(e, to, 1); err != nil {
 		tb.Fatal(err)
 	}
+	e.topic.quiet.admit(e)
 	e.promise(&e.kafka, err)
 }
 

@@ -93,6 +93,24 @@ func (f *flusher) sendNow() {
 	f.flushIfDue()
 }
 
+// sendSoon shortens the linger of records that have already waited for a response. The remaining delay lets all
+// partitions of that response share a request.
+func (f *flusher) sendSoon() {
+	const delay = 250 * time.Microsecond
+	if !f.enabled() {
+		return
+	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	now := time.Now()
+	if soon := now.Add(delay); f.mu.lingerUntil.After(soon) {
+		f.mu.lingerUntil = soon
+		f.scheduleLocked(now)
+	}
+}
+
 func (f *flusher) flushIfDue() {
 	if f.beginFlush() && f.p.outstanding.Load() > 0 {
 		_ = f.p.client.Load().Flush(f.p.canceled) // with a canceled context, it sends batches but does not wait

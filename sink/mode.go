@@ -41,7 +41,11 @@ func (a atLeastOnce) sendNow()                                { a.p.flusher.send
 func (atLeastOnce) warnIfBlocked(context.Context)             {}
 func (atLeastOnce) promise(e *Entry) func(*kgo.Record, error) { return e.onProduced }
 
-func (a atLeastOnce) submit(e *Entry) { e.generation.submit(a.p.client.Load(), e) }
+func (a atLeastOnce) submit(e *Entry) {
+	if e.topic.quiet.admit(e) {
+		e.generation.submit(a.p.client.Load(), e)
+	}
+}
 
 func (a atLeastOnce) clientOptions() []kgo.Opt {
 	if !a.p.flusher.enabled() {

@@ -61,7 +61,7 @@ func (txs *transactions) reportAll(err error) {
 
 	for _, r := range txs.open {
 		if err == nil {
-			p.recordSuccess(r.topic, r.producedAt)
+			p.recordSuccess(r.topic, time.Since(r.producedAt))
 		}
 		p.report(r, err)
 	}

@@ -59,7 +59,7 @@ func (ts *topics) warnOfRisks(t *topic, brokers int) {
 		}
 		log.Warn(message,
 			"topic", t.name, "replicas", info.replicas, "brokers", brokers,
-			"remedy", "give the topic 3 replicas and min.insync.replicas=2 (KAFKA_TOPIC_REPLICATION_FACTOR and KAFKA_TOPIC_CONFIG for new topics)")
+			"remedy", "give the topic 3 replicas and min.insync.replicas=2 (kafka-reassign-partitions.sh, kafka-configs.sh)")
 	}
 	if t.risks.set(lowMessageLimit, info.limit < ts.configuredLimit(t.name)) {
 		log.Warn("a topic's max.message.bytes is below KAFKA_MAX_MESSAGE_BYTES: larger rows cannot be published there",

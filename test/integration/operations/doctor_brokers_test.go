@@ -35,6 +35,29 @@ func TestDoctorWarnsOfUncleanElections(t *testing.T) {
 	}
 }
 
+func TestDoctorPlansReplicatedTopics(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	brokers, err := kfake.NewCluster(kfake.NumBrokers(3))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer brokers.Close()
+
+	env := append(f.Environ(), "KAFKA_BROKERS="+brokers.ListenAddrs()[0], "ROUTER_TOPIC=orders", "RELAY_DEAD_LETTER_TOPIC=letters",
+		"KAFKA_TOPIC_REPLICATION_FACTOR=-1")
+	automatic := fixture.Command(t, env, "doctor")
+	if code := automatic.Code(t); code != 0 || strings.Contains(automatic.Log(), "new topic") {
+		t.Errorf("exit code %d; want 0 and no remark on the new topics:\n%s", code, automatic.Log())
+	}
+
+	manual := fixture.Command(t, append(env, "KAFKA_TOPIC_CREATE=false"), "doctor")
+	const fix = "--topic letters --config cleanup.policy=delete --replication-factor 3 --config min.insync.replicas=2"
+	if code := manual.Code(t); code == 0 || !strings.Contains(manual.Log(), fix) {
+		t.Errorf("exit code %d; want a failure and the fix %s:\n%s", code, fix, manual.Log())
+	}
+}
+
 func TestDoctorLeavesOutAHangingAddress(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)

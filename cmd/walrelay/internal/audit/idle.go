@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/sink/kafkafetch"
 )
@@ -16,13 +15,16 @@ import (
 // idleTimeout is how long the audit waits for more records, or for an open transaction to end.
 const idleTimeout = 30 * time.Second
 
+// emptyFetchPatience is short, because an empty response is normal for a compacted partition, and idleTimeout has passed.
+const emptyFetchPatience = time.Second
+
 // explainIdle accounts for partitions that delivered nothing before their end offset. kgo retries failed
 // fetches silently, so only an answer of the leader tells an outage from offsets that have no visible record.
 func (c *consumer) explainIdle(ctx context.Context, unread map[topicPartition]*partition) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	limited, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	metadata, err := c.admin.Metadata(ctx, c.names...)
+	metadata, err := c.admin.Metadata(limited, c.names...)
 	if err != nil {
 		return fmt.Errorf("no records for %v: find the partition leaders: %w: check the brokers and retry", idleTimeout, err)
 	}
@@ -64,34 +66,31 @@ func (c *consumer) confirmRemainder(ctx context.Context, topic kadm.TopicDetail,
 	return nil
 }
 
-// fetchOnce sends one fetch to the partition's leader, and also returns the offset that follows the response.
+// fetchOnce gets one response from the partition's leader, and also returns the offset that follows the response.
 func (c *consumer) fetchOnce(ctx context.Context, topic kadm.TopicDetail, number int32, offset int64) (f kgo.FetchPartition, next int64, err error) {
 	detail, found := topic.Partitions[number]
 	if !found || detail.Leader < 0 {
 		return f, 0, errors.New("the partition has no leader")
 	}
 
-	wanted := kmsg.NewFetchRequestTopicPartition()
-	wanted.Partition = number
-	wanted.FetchOffset = offset
-	wanted.PartitionMaxBytes = maxFetchBytes
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
 
-	request := kmsg.NewPtrFetchRequest()
-	request.MaxBytes = maxFetchBytes
-	request.IsolationLevel = 1 // read_committed
-	request.Topics = []kmsg.FetchRequestTopic{{Topic: topic.Topic, TopicID: topic.ID, Partitions: []kmsg.FetchRequestTopicPartition{wanted}}}
-
-	answer, err := c.client.Broker(int(detail.Leader)).Request(ctx, kafkafetch.Compatible(request))
+	request := kafkafetch.Request{
+		Topic:         topic.Topic,
+		TopicID:       topic.ID,
+		Partition:     number,
+		Offset:        offset,
+		MaxBytes:      maxFetchBytes,
+		ReadCommitted: true,
+		Patience:      emptyFetchPatience,
+	}
+	response, err := request.Send(ctx, c.client.Broker(int(detail.Leader)))
 	if err != nil {
 		return f, 0, err
 	}
 
-	response := answer.(*kmsg.FetchResponse)
-	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 { // as when a quota is exceeded
-		return f, 0, errors.New("the leader's response omits the partition")
-	}
-
 	options := kgo.ProcessFetchPartitionOpts{Offset: offset, IsolationLevel: kgo.ReadCommitted(), Topic: topic.Topic, Partition: number}
-	f, next = kgo.ProcessFetchPartition(options, &response.Topics[0].Partitions[0], kgo.DefaultDecompressor(), nil)
+	f, next = kgo.ProcessFetchPartition(options, response, kgo.DefaultDecompressor(), nil)
 	return f, next, f.Err
 }

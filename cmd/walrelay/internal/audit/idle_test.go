@@ -20,6 +20,7 @@ func TestIdlePartitionNeedsAnAnswer(t *testing.T) {
 	type answer = kmsg.FetchResponseTopicPartition
 	for name, c := range map[string]struct {
 		answer        *answer // nil for the broker's own
+		once          bool    // later fetches get the broker's own
 		compacts      bool
 		noTopicIDs    bool
 		err           string
@@ -27,6 +28,7 @@ func TestIdlePartitionNeedsAnAnswer(t *testing.T) {
 	}{
 		"failing fetches":      {answer: &answer{ErrorCode: kerr.NotLeaderForPartition.Code}, compacts: true, err: "NOT_LEADER_FOR_PARTITION"},
 		"the stall has ended":  {compacts: true, err: "has more records"},
+		"empty only once":      {answer: &answer{HighWatermark: 2, LastStableOffset: 2}, once: true, compacts: true, err: "has more records"},
 		"no topic ids":         {noTopicIDs: true, err: "has more records"},
 		"truncated":            {answer: &answer{HighWatermark: 1, LastStableOffset: 1}, compacts: true, err: "ends at offset 1"},
 		"empty, not compacted": {answer: &answer{HighWatermark: 2, LastStableOffset: 2}, err: "returns none"},
@@ -56,6 +58,9 @@ func TestIdlePartitionNeedsAnAnswer(t *testing.T) {
 			}
 			if c.answer != nil {
 				broker.ControlKey(kmsg.Fetch.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
+					if !c.once {
+						broker.KeepControl()
+					}
 					response := request.ResponseKind().(*kmsg.FetchResponse)
 					response.Topics = []kmsg.FetchResponseTopic{{Partitions: []answer{*c.answer}}}
 					return response, nil, true

@@ -12,6 +12,7 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/postgres/state"
 	"walrelay/relay/maintenance"
+	"walrelay/sink/newtopic"
 	"walrelay/sink/topicdelay"
 )
 
@@ -42,7 +43,7 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 				policy = " --config cleanup.policy=delete"
 			}
 			c.fail(check, fmt.Sprintf("%s does not exist, and KAFKA_TOPIC_CREATE is false: its %s", t.name, c.rejectionEffect()),
-				shell("kafka-topics.sh --bootstrap-server %s --create --topic %s%s", c.servers(), t.name, policy))
+				shell("kafka-topics.sh --bootstrap-server %s --create --topic %s%s%s", c.servers(), t.name, policy, c.replicationFlags(t.name)))
 		}
 		return false
 	}
@@ -120,7 +121,7 @@ func (c *cluster) tryCreate(ctx context.Context, missing []topic) ([]kmsg.Create
 	ctx, done := context.WithTimeout(ctx, requestTimeout)
 	defer done()
 
-	req := kmsg.NewPtrCreateTopicsRequest()
+	req := kmsg.NewCreateTopicsRequest()
 	req.TimeoutMillis = int32(requestTimeout.Milliseconds())
 	req.ValidateOnly = true
 
@@ -132,10 +133,15 @@ func (c *cluster) tryCreate(ctx context.Context, missing []topic) ([]kmsg.Create
 		req.Topics = append(req.Topics, kafka.NewTopic(t.name))
 	}
 
-	resp, err := req.RequestWith(ctx, c.client)
+	results, err := newtopic.Create(ctx, c.client, req, len(c.brokers))
 	if err != nil {
 		return nil, fmt.Errorf("validate topic creation: %w", err)
 	}
 
-	return resp.Topics, nil
+	return results, nil
+}
+
+// replicationFlags completes a command that creates a topic.
+func (c *cluster) replicationFlags(name string) string {
+	return newtopic.ReplicationFlags(c.cfg.Kafka.NewTopic(name), len(c.brokers))
 }

@@ -80,7 +80,8 @@ func (c *cluster) checkCheckpointTopic(ctx context.Context) {
 	switch {
 	case errors.Is(err, kerr.UnknownTopicOrPartition) && !c.cfg.Kafka.TopicCreate:
 		c.fail(check, fmt.Sprintf("topic %s does not exist, and KAFKA_TOPIC_CREATE is false", name),
-			shell("kafka-topics.sh --bootstrap-server %s --create --topic %s --partitions 1 --config cleanup.policy=compact", c.servers(), name))
+			shell("kafka-topics.sh --bootstrap-server %s --create --topic %s --partitions 1 --config cleanup.policy=compact%s",
+				c.servers(), name, c.replicationFlags(name)))
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
 		responses, err := c.tryCreate(ctx, []topic{{name: name}})
 		if err == nil && len(responses) == 1 {
