@@ -51,7 +51,7 @@ func (s *Start) Adopt(ctx context.Context, timeline int32) (o Origin, watcher *W
 		o.Recorded = s.record.Confirmed
 	}
 
-	s.detectCrash(ctx, timeline)
+	s.detectCrash(ctx)
 	s.warnAfterFailover(timeline)
 	s.record.Timeline = timeline
 

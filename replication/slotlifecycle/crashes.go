@@ -32,7 +32,6 @@ type crashes struct {
 
 	broken     bool   // the last stream has failed, and no session has checked for a crash since
 	statsReset string // as of the last session's start; empty if it was not read
-	timeline   int32
 
 	count   int
 	wait    time.Duration
@@ -47,12 +46,12 @@ func (c *crashes) observeSlot(status slot.Status, info table.Info) {
 	}
 }
 
-// observeServer counts a crash since the last stream. A promoted standby has other statistics too, but a new timeline.
-func (c *crashes) observeServer(statsReset string, timeline int32) {
-	crashed := c.broken && c.statsReset != "" && statsReset != "" && statsReset != c.statsReset && timeline == c.timeline
+// observeServer counts a crash since the last stream. A promotion counts too, because a cluster manager such as Patroni
+// follows each crash with one. After an ordinary failover the stream gets further, which restarts the count.
+func (c *crashes) observeServer(statsReset string) {
+	crashed := c.broken && c.statsReset != "" && statsReset != "" && statsReset != c.statsReset
 	c.broken = false
 	c.statsReset = statsReset
-	c.timeline = timeline
 	if !crashed {
 		return
 	}
@@ -76,7 +75,7 @@ func (ctl *Controller) StreamEnded(reached pglogrepl.LSN, err error) {
 }
 
 // detectCrash runs at the start of a session.
-func (s *Start) detectCrash(ctx context.Context, timeline int32) {
+func (s *Start) detectCrash(ctx context.Context) {
 	statsReset := ""
 	rows, err := postgres.QuerySimple(ctx, s.sql.PgConn(), "/* walrelay:stats-reset */ SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver")
 	if err == nil && len(rows) == 1 {
@@ -84,7 +83,7 @@ func (s *Start) detectCrash(ctx context.Context, timeline int32) {
 	} else if s.lifecycle.crashes.broken {
 		s.log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
 	}
-	s.lifecycle.crashes.observeServer(statsReset, timeline)
+	s.lifecycle.crashes.observeServer(statsReset)
 }
 
 // CheckCrashes returns a *postgres.ModeError if the stream must still wait after repeated crashes. It is for a relay that polls.

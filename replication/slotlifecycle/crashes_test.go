@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/jackc/pglogrepl"
+
 	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
@@ -18,10 +20,9 @@ import (
 // crashLoop plays the sessions of a relay against a server that crashes.
 type crashLoop struct {
 	Controller
-	slot     slot.Status
-	info     table.Info
-	resets   int
-	timeline int32
+	slot   slot.Status
+	info   table.Info
+	resets int
 }
 
 // newCrashLoop returns a relay whose first stream has reached LSN 200 before a crash.
@@ -34,7 +35,7 @@ func newCrashLoop(version int) *crashLoop {
 
 func (l *crashLoop) start() {
 	l.crashes.observeSlot(l.slot, l.info)
-	l.crashes.observeServer(strconv.Itoa(l.resets), l.timeline)
+	l.crashes.observeServer(strconv.Itoa(l.resets))
 }
 
 // restart ends a stream at LSN 200 with an error, resets the statistics, and starts a session.
@@ -56,11 +57,10 @@ func TestOnlyCrashesAtTheSameWALAddUp(t *testing.T) {
 		"crash at an earlier LSN":     {func(l *crashLoop) { l.StreamEnded(150, io.EOF); l.resets++; l.start() }, true},
 		"crash after progress":        {func(l *crashLoop) { l.StreamEnded(201, io.EOF); l.resets++; l.start() }, false},
 		"restart or broken network":   {func(l *crashLoop) { l.StreamEnded(200, io.EOF); l.start() }, false},
-		"failover":                    {func(l *crashLoop) { l.timeline++; l.crash() }, false},
 		"crash during a pause":        {func(l *crashLoop) { l.resets++; l.start() }, false},
 		"crash after a request":       {func(l *crashLoop) { l.restart(delivery.ErrOperatorRequest) }, false},
 		"crash after Kafka's failure": {func(l *crashLoop) { l.restart(&delivery.PublishError{Err: io.EOF}) }, false},
-		"unreadable statistics":       {func(l *crashLoop) { l.StreamEnded(200, io.EOF); l.crashes.observeServer("", 0) }, false},
+		"unreadable statistics":       {func(l *crashLoop) { l.StreamEnded(200, io.EOF); l.crashes.observeServer("") }, false},
 	} {
 		l := newCrashLoop(160009)
 		l.crash()
@@ -70,6 +70,16 @@ func TestOnlyCrashesAtTheSameWALAddUp(t *testing.T) {
 		if err := l.crashError(); (err != nil) != c.waits {
 			t.Errorf("%s: the error is %v, want a wait: %v", name, err, c.waits)
 		}
+	}
+}
+
+func TestFailoversAfterWhichTheStreamContinuesDoNotAddUp(t *testing.T) {
+	l := newCrashLoop(160009)
+	for reached := range pglogrepl.LSN(2 * crashLimit) {
+		l.StreamEnded(201+reached, io.EOF)
+		l.resets++
+		l.start()
+		must(t, l.crashError())
 	}
 }
 
