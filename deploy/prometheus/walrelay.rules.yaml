@@ -189,8 +189,14 @@ groups:
           runbook: docs/operate/runbook.md#outboxrecordswaitfortopic
 
       - alert: OutboxFallbackToPolling
-        # The metric is 0 during each attempt to stream, which must not restart the 30 minutes.
-        expr: max by (namespace, job, pipeline) (max_over_time(walrelay_fallback[5m])) == 1
+        # The metric is 0 during each attempt to stream, which must not restart the 30 minutes. But the
+        # alert begins to fire only if the relay is polling when they are over.
+        expr: |
+          max by (namespace, job, pipeline) (max_over_time(walrelay_fallback[5m])) == 1
+          unless on (namespace, job, pipeline) (
+            time() - ALERTS_FOR_STATE{alertname="OutboxFallbackToPolling"} >= 30 * 60
+            and on (namespace, job, pipeline) ALERTS{alertname="OutboxFallbackToPolling",alertstate="pending"}
+            unless on (namespace, job, pipeline) walrelay_fallback == 1)
         for: 30m
         labels: {severity: warning}
         annotations:

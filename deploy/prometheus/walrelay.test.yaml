@@ -332,6 +332,16 @@ tests:
               runbook: docs/operate/runbook.md#outboxfallbacktopolling
       - {eval_time: 47m, alertname: OutboxFallbackToPolling}
 
+  - name: OutboxFallbackToPolling does not begin to fire after the fallback has ended
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_fallback{job="shop"}', values: '1+0x27 0+0x10'}
+      - {series: 'walrelay_fallback{job="last-minute",pipeline="a"}', values: '1+0x29 0+0x10'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: OutboxFallbackToPolling}
+      - {eval_time: 31m, alertname: OutboxFallbackToPolling}
+      - {eval_time: 33m, alertname: OutboxFallbackToPolling}
+
   - name: OutboxFallbackToPolling outlasts the attempts to stream
     interval: 1m
     input_series:
