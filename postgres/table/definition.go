@@ -18,6 +18,8 @@ type Definition struct {
 	Filter      string         // SQL: the publication's row filter and the shard's condition, if any
 	Zone        *time.Location // the default TimeZone, used to interpret timestamps without a zone
 
+	PublicationFilter string // Filter without the shard's condition
+
 	verified *atomic.Pointer[string] // Filter as HasShardFilter last found it in a shard's publication
 }
 
@@ -51,6 +53,7 @@ FROM pg_settings z WHERE z.name = 'TimeZone'%s`,
 			return s, fmt.Errorf("read the table definition and row filter: %w", err)
 		}
 
+		s.PublicationFilter = s.Filter
 		s.Zone, err = time.LoadLocation(zone)
 		if err != nil { // for example a POSIX zone specification
 			s.Zone = time.FixedZone(zone, offset)

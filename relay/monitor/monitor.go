@@ -168,6 +168,7 @@ func (m *Monitor) take(ctx context.Context, smp *sampler, pool *postgres.Pool, e
 		smp.lastError = ""
 		s.logFailures(m.log, m.latest.Swap(&s))
 		smp.warnOfZeroTime(m.log)
+		smp.warnOfFilter(m.log, m.excludingFilter(&s))
 		smp.warnOfRowLock(m.log, &s)
 	case err.Error() != smp.lastError:
 		smp.lastError = err.Error()

@@ -87,6 +87,7 @@ func (m *Monitor) Status() Status {
 		}
 
 		s.ToDo = append(s.ToDo, m.ignoredToDo(snap, current)...)
+		s.ToDo = append(s.ToDo, m.filterToDo(current)...)
 		s.ToDo = append(s.ToDo, latest.slotToDo(snap)...)
 		if latest.SlotLag != nil {
 			s.LagSeconds = new(latest.slotLagNow().Unconfirmed.Seconds())

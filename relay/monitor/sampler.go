@@ -43,6 +43,7 @@ type sampler struct {
 	stalls slot.StallFinder
 
 	ignored      ignoredSearch
+	filtered     filterSearch
 	lockWarnedAt time.Time
 
 	pace  pacer    // of the samples, without their counts
@@ -97,6 +98,8 @@ type sample struct {
 	WALOnly     bool          // events can wait without a pending row
 	LeavingKeep bool          // the stored setting is still keep, so published rows can look pending
 	Gap         state.Gap     // the last range of undelivered WAL in walrelay_state; zero if none
+
+	ExcludingFilter string // the publication's row filter, if it matches none of the new rows
 
 	Failed [figures]error // why a figure is unknown
 }
@@ -172,6 +175,9 @@ func (smp *sampler) read(ctx context.Context) (s sample, err error) {
 	if s.Failed[backlogAge] == nil { // otherwise the table may be locked
 		err = smp.searchIgnored(ctx, &s, snap)
 		if err != nil {
+			return s, err
+		}
+		if err := smp.searchFiltered(ctx, &s, snap); err != nil {
 			return s, err
 		}
 	}

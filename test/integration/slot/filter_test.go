@@ -1,6 +1,8 @@
 package slot
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"walrelay/test/harness"
@@ -45,6 +47,28 @@ func TestRowFilterAppliesInEveryMode(t *testing.T) {
 			if n := len(f.Events(t, 4)); n != 4 {
 				t.Errorf("%d records of 4 events", n)
 			}
+		})
+	}
+}
+
+func TestRowFilterThatMatchesNothingIsReported(t *testing.T) {
+	t.Parallel()
+	if harness.Postgres(t).Major < 15 {
+		t.Skip("row filters came with PostgreSQL 15")
+	}
+
+	for _, mode := range []string{"wal", "polling"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			f := auto(t, fixture.Set("RELAY_MODE", mode))
+			f.DB.Exec(t, `ALTER PUBLICATION "`+f.Slot+`" SET TABLE outbox WHERE (aggregate_type = 'order')`)
+			b := f.Binary(t).Ready(t)
+
+			fixture.Await(t, "the relay warns", func() bool {
+				f.DB.Exec(t, insert(1))
+				return strings.Contains(b.Log(), "row filter matches none of the new rows")
+			})
+			fixture.Contains(t, fmt.Sprint(b.Status(t).ToDo), "matches none of the new rows", "aggregate_type = 'order'")
 		})
 	}
 }
