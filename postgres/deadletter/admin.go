@@ -205,6 +205,9 @@ func (a *Admin) Summarize(ctx context.Context, f Filter) (s Summary, err error) 
 	return s, nil
 }
 
+// Count returns the number of open dead letters.
+func (a *Admin) Count(ctx context.Context) (int, error) { return For(&a.outbox).Count(ctx, a.conn) }
+
 // Unpublished returns the number of pending outbox rows. It is unknown with RELAY_AFTER_PUBLISH=keep,
 // with which published rows look the same.
 func (a *Admin) Unpublished(ctx context.Context) (n int, known bool, err error) {

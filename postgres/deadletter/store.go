@@ -1,5 +1,6 @@
 // Package deadletter owns the dead-letter table. The relay uses Store. Commands use Admin, which only
-// records requests: the leader executes them, so that each key keeps its order. Users may not rely on this package.
+// records requests: the leader executes them, so that each key keeps its order. Only Admin.Requeue changes rows itself,
+// while no relay publishes. Users may not rely on this package.
 //
 // An incident can leave millions of dead letters, which the table's statistics do not show yet. A session therefore
 // reads them in the ranges of a Survey, and a command keeps only the numbers of its Selection.

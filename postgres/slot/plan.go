@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -15,6 +16,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/size"
 	"walrelay/postgres"
+	"walrelay/postgres/deadletter"
 	"walrelay/postgres/pgbugs"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
@@ -72,8 +74,35 @@ func (pl *Planner) pendingRows(ctx context.Context) (text string, known bool, er
 	return table.FormatPending(n, n == countLimit), true, nil
 }
 
-// skipConsequence describes what discarding the slot's WAL means for pending rows.
+// skipConsequence describes what discarding the slot's WAL means for pending rows, and what else is unpublished.
 func (pl *Planner) skipConsequence(ctx context.Context) (string, error) {
+	deadLetters, err := pl.describeDeadLetters(ctx)
+	if err != nil {
+		return "", err
+	}
+
+	pending, err := pl.describePending(ctx, deadLetters != "")
+	return strings.TrimSpace(deadLetters + " " + pending), err
+}
+
+// describeDeadLetters returns "" if none are waiting.
+func (pl *Planner) describeDeadLetters(ctx context.Context) (string, error) {
+	name := pl.Outbox.Table.DeadLetters()
+	n, err := deadletter.For(&pl.Outbox).Count(ctx, pl.Conn)
+	switch {
+	case postgres.HasCode(err, pgerrcode.UndefinedTable, pgerrcode.UndefinedColumn):
+		return "", nil
+	case postgres.IsRefused(pl.Conn, err):
+		return fmt.Sprintf("The dead letters in %s could not be counted, so events may be waiting there.", name), nil
+	case err != nil || n == 0:
+		return "", err
+	}
+
+	return fmt.Sprintf("Dead letters that are NOT ON KAFKA: %d. They stay in %s, and are lost if you drop that table: see %s.",
+		n, name, pl.Outbox.Command("dead-letter list")), nil
+}
+
+func (pl *Planner) describePending(ctx context.Context, hasDeadLetters bool) (string, error) {
 	messages, err := state.For(&pl.Outbox).ReadMessages(ctx, pl.Conn, pl.Info)
 	if err != nil {
 		return "", err
@@ -95,6 +124,8 @@ func (pl *Planner) skipConsequence(ctx context.Context) (string, error) {
 			"The slot has the only copy of those that are unpublished: they are LOST permanently.", nil
 	case !known:
 		return fmt.Sprintf("The pending rows of %s could not be counted. They would no longer be streamed.", pl.Outbox.Table), nil
+	case rows == "" && hasDeadLetters:
+		return fmt.Sprintf("%s has no pending rows.", pl.Outbox.Table), nil
 	case rows == "":
 		return fmt.Sprintf("Every row of %s is published: no event is lost, unless the application deletes rows before they are published.", pl.Outbox.Table), nil
 	}

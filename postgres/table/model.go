@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/rowstatus"
 	"walrelay/outbox"
@@ -109,6 +110,11 @@ func StatusColumns(setting string) (names []string) {
 		names = append(names, s.Name)
 	}
 	return names
+}
+
+// Marks reports whether marking a row sets the column.
+func (o *Outbox) Marks(column string) bool {
+	return o.AfterPublish == checkpoint.Mark && (column == o.Columns.PublishedAt || slices.Contains(StatusColumns(o.Published), column))
 }
 
 // checkStatusSettings validates OUTBOX_PENDING and OUTBOX_PUBLISHED without a database.

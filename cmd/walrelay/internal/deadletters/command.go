@@ -21,7 +21,7 @@ const listLimit = 50 // default for text output
 func Command() *cobra.Command {
 	return cli.CommandGroup(&cobra.Command{
 		Use:         "dead-letter",
-		Short:       "List, show, retry or discard rows that could not be published",
+		Short:       "List, show, retry, discard or requeue rows that could not be published",
 		Annotations: cli.ActsOn(cli.OneTable),
 		Long: `A row that cannot be published is stored in the dead-letter table (<outbox>_dead_letter) with its
 error. Later rows with the same key and topic are blocked and stored there too, to keep their order.
@@ -42,7 +42,7 @@ topic is paused). Filters can be repeated: values of one flag are ORed, differen
   walrelay dead-letter show 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay dead-letter retry --topic shop.order.created
   walrelay dead-letter discard --key 42 --dry-run`,
-	}, newListCommand(), newShowCommand(), newRetryCommand(), newDiscardCommand())
+	}, newListCommand(), newShowCommand(), newRetryCommand(), newDiscardCommand(), newRequeueCommand())
 }
 
 func newListCommand() *cobra.Command {

@@ -77,7 +77,7 @@ writes to walrelay_state, so run it with the relay's environment.`,
 
 			return f.WithTable(cmd, func(ctx context.Context, admin *deadletter.Admin, cfg config.Config) error {
 				if status {
-					return printPause(ctx, cmd.OutOrStdout(), admin)
+					return printPause(ctx, cmd.OutOrStdout(), admin, cfg)
 				}
 				return f.pause(ctx, cmd.OutOrStdout(), admin, cfg, topics)
 			})
@@ -155,6 +155,11 @@ func (f *flags) pause(ctx context.Context, w io.Writer, admin *deadletter.Admin,
 			strings.Join(topics, ", "), cli.Program(ctx), topicFlags(topics))
 	} else {
 		fmt.Fprintf(w, "paused: nothing is published until you run: %s resume\n%s\n", cli.Program(ctx), pauseCost(cfg))
+		deadLetters, err := describeDeadLetters(ctx, admin, cfg, cli.Program(ctx))
+		if err != nil {
+			return err
+		}
+		fmt.Fprint(w, deadLetters)
 	}
 	fmt.Fprintln(w, withdrawalAdvice)
 	noteMissingTopics(ctx, w, cfg.Kafka, topics)
@@ -200,7 +205,7 @@ func warnOfSlotExpiry(ctx context.Context, w io.Writer, cfg config.Config) {
 func pauseCost(cfg config.Config) string {
 	switch cfg.Relay.Mode {
 	case relay.Polling:
-		return "Rows wait in the outbox table."
+		return "Pending rows wait in the outbox table."
 	case relay.WAL:
 		return "Meanwhile the replication slot retains WAL on the database's disk, and the relay sets no limit: monitor walrelay_slot_retained_bytes."
 	}
@@ -318,7 +323,7 @@ func pausedRows(topics ...string) deadletter.Filter {
 }
 
 // printPause implements pause --status.
-func printPause(ctx context.Context, w io.Writer, admin *deadletter.Admin) error {
+func printPause(ctx context.Context, w io.Writer, admin *deadletter.Admin, cfg config.Config) error {
 	s, err := readPause(ctx, admin)
 	if err != nil {
 		return err
@@ -333,9 +338,14 @@ func printPause(ctx context.Context, w io.Writer, admin *deadletter.Admin) error
 	}
 
 	if s.unacknowledged {
-		_, err = fmt.Fprintln(w, "No relay has applied the last change yet.")
+		fmt.Fprintln(w, "No relay has applied the last change yet.")
+	}
+	if !s.wholeRelay {
+		return nil
 	}
 
+	deadLetters, err := describeDeadLetters(ctx, admin, cfg, cli.Program(ctx))
+	fmt.Fprint(w, deadLetters)
 	return err
 }
 
@@ -345,6 +355,7 @@ const pauseHeader = "PAUSED\tSINCE (UTC)\t\tPENDING ROWS"
 type pauseStatus struct {
 	rows           []string // with the columns of pauseHeader
 	unacknowledged bool
+	wholeRelay     bool
 }
 
 func readPause(ctx context.Context, admin *deadletter.Admin) (s pauseStatus, err error) {
@@ -357,7 +368,8 @@ func readPause(ctx context.Context, admin *deadletter.Admin) (s pauseStatus, err
 	add := func(what string, since time.Time, pending string) {
 		s.rows = append(s.rows, fmt.Sprintf("%s\t%s\t%s\t%s", what, since.UTC().Format(printer.MinuteLayout), printer.Ago(since, time.Now()), pending))
 	}
-	if !p.Since.IsZero() {
+	s.wholeRelay = !p.Since.IsZero()
+	if s.wholeRelay {
 		rows, known, err := admin.Unpublished(ctx)
 		if err != nil {
 			return s, err

@@ -64,6 +64,7 @@ func (f *flags) pauseFleet(cmd *cobra.Command, topics []string) error {
 				printer.Count(all.Succeeded(), "table"), strings.Join(topics, ", "), cli.Program(ctx), topicFlags(topics))
 		} else {
 			fmt.Fprintf(out, "paused %s until you run: %s resume\n%s\n", printer.Count(all.Succeeded(), "table"), cli.Program(ctx), pauseCost(cfg))
+			f.printFleetDeadLetters(ctx, out, all, stored)
 		}
 		fmt.Fprintln(out, withdrawalAdvice)
 
