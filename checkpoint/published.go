@@ -153,7 +153,7 @@ func (t *Tracker) PublishedRows(at outbox.Position) (from outbox.Position, rows 
 			missing = !t.keepAcknowledged.Load()
 		case stateResolved, stateSettled:
 			before := s.final > 0 && (outbox.Position{LSN: s.final, Ordinal: s.ordinal}).Before(at)
-			if !before && !s.is(unlisted) && (!missing || s.recovered) {
+			if !before && !s.is(unlisted) && (!missing || s.is(recovered)) {
 				rows = append(rows, t.pendingLocked(token))
 			}
 		}

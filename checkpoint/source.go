@@ -169,8 +169,10 @@ func (t *Tracker) put(row Row, size uint32, state uint64) uint64 {
 	s.final = t.source.final
 	s.size.Store(size)
 	s.key = t.source.key
-	s.recovered = state == stateResolved
-	s.flags = t.source.flags
+	s.flags = t.source.flags | cellFlags(t.source.day)<<flagBits
+	if state == stateResolved {
+		s.flags |= recovered
+	}
 
 	if row.Text != "" {
 		t.textSize.Add(row.encodedTextSize())

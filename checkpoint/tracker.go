@@ -69,6 +69,7 @@ type Tracker struct {
 		ordinal uint32 // Insert messages so far in the open transaction
 		open    bool
 		key     KeyHash   // hash of the next row's record key; set by OrderBy
+		day     DayHint   // of the next row; set by CreatedAt
 		flags   cellFlags // of the next row; set by AddUnlisted
 		xid     uint32    // id of the open transaction
 		final   pglogrepl.LSN
@@ -109,23 +110,25 @@ type Tracker struct {
 // cell holds one row. state is written last, so a reader that finds its token there also sees the
 // other fields.
 type cell struct {
-	state     atomic.Uint64 // token << 3 | one of the states below
-	size      atomic.Uint32 // bytes in flight
-	recovered bool          // an earlier session published the row
-	flags     cellFlags
-	key       KeyHash
-	ordinal   uint32 // index among the transaction's Insert messages
-	xid       uint32
-	final     pglogrepl.LSN // final LSN of the transaction's Begin message
-	row       Row
+	state   atomic.Uint64 // token << 3 | one of the states below
+	size    atomic.Uint32 // bytes in flight
+	flags   cellFlags
+	key     KeyHash
+	ordinal uint32 // index among the transaction's Insert messages
+	xid     uint32
+	final   pglogrepl.LSN // final LSN of the transaction's Begin message
+	row     Row
 }
 
-// cellFlags share a byte, because a larger cell would change RowBytes.
-type cellFlags uint8
+// cellFlags share two bytes with the row's DayHint, because a larger cell would change RowBytes.
+type cellFlags uint16
 
 const (
 	unlisted      cellFlags = 1 << iota // the row may not be on Kafka, so no list of published rows has it
 	letterWritten                       // its dead letter is stored, so the published position may pass it
+	recovered                           // an earlier session published the row
+
+	flagBits = iota // the DayHint has the bits above these
 )
 
 func (c *cell) is(flag cellFlags) bool { return c.flags&flag != 0 }
@@ -357,6 +360,7 @@ type Pending struct {
 	DeadLettered bool // the row is not published, and its dead letter has to be written
 
 	Key KeyHash
+	Day DayHint
 }
 
 // Pending appends up to limit unsettled rows to dst, oldest first. It stops at the first row that
@@ -376,7 +380,7 @@ func (t *Tracker) PendingAfter(dst []Pending, after uint64, limit int) []Pending
 		if state != stateDeadLetter && (state != stateResolved || !t.settles) {
 			continue
 		}
-		dst = append(dst, Pending{Token: token, Row: s.row, XID: s.xid, DeadLettered: state == stateDeadLetter, Key: s.key})
+		dst = append(dst, Pending{Token: token, Row: s.row, XID: s.xid, DeadLettered: state == stateDeadLetter, Key: s.key, Day: DayHint(s.flags >> flagBits)})
 		limit--
 	}
 

@@ -40,9 +40,10 @@ type Window struct {
 	resend resender
 }
 
-// KeepOrder makes the row that is added next settle after the earlier rows of the event's key.
+// KeepOrder makes the row that is added next settle after the earlier rows of the event's key. It also notes the row's day.
 func (w *Window) KeepOrder(ev *outbox.Event) {
 	w.Tracker.OrderBy(w.Shared.OrderKey(ev))
+	w.Tracker.CreatedAt(ev.CreatedAt)
 }
 
 // OrderKey returns the key within which the event's row must be settled in order, or nil.

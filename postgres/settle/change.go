@@ -54,16 +54,16 @@ func (s Target) changeSQL(wanted, ready, deadLetters, allowed string) string {
 		), ` + deadLetters + `locked as materialized (
 			select w.n, l.* from ` + ready + ` w cross join lateral (
 				select o.tableoid as part, o.ctid as tuple, o.xmin as writer from {table} o
-				where {same} ` + unsettled + `
+				where {same}{days} ` + unsettled + `
 				for update skip locked
 			) l
 		), available as materialized (
 			select l.n from locked l
 			where age(l.writer) > (select age(pg_snapshot_xmin(pg_current_snapshot())::xid))
-			   or exists (select from {table} o where o.ctid = l.tuple and o.tableoid = l.part offset 0)
+			   or exists (select from {table} o where o.ctid = l.tuple and o.tableoid = l.part{days} offset 0)
 		), touched as (
 			` + change + `
-			where o.ctid = any (array(select tuple from locked)){guard}
+			where o.ctid = any (array(select tuple from locked)){days}{guard}
 			  and ((o.tableoid, o.ctid) in (select part, tuple from locked)) is true
 			  and ` + allowed + `
 			returning o.{id} as id, o.{event_id} as event_id
@@ -79,5 +79,5 @@ func (s Target) skipsMarked(deadLetters string) bool {
 // expand replaces the placeholders of a statement, and those in more.
 func (s Target) expand(statement string, more ...string) string {
 	return strings.NewReplacer(append(more, "{table}", s.Table.SQL(), "{id}", pgx.Identifier{s.Keys.ID.Name}.Sanitize(),
-		"{event_id}", pgx.Identifier{s.Keys.SecondaryKey.Name}.Sanitize(), "{same}", s.sameRowSQL(), "{guard}", s.Guard)...).Replace(statement)
+		"{event_id}", pgx.Identifier{s.Keys.SecondaryKey.Name}.Sanitize(), "{same}", s.sameRowSQL(), "{guard}", s.Guard, "{days}", s.daysSQL)...).Replace(statement)
 }

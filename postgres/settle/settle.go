@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"time"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
@@ -57,6 +58,7 @@ type Settler struct {
 	deadLetters *DeadLetterBuffer // nil if dead-lettering is disabled
 	statement   statement.Prepared
 	prepared    bool
+	hinted      hintedStatement
 	rebuilt     bool // a dead letter is written from the streamed copy of a deleted row
 	keys        keyArrays
 	oldest      map[checkpoint.KeyHash]checkpoint.Row // the oldest unsettled row of each key
@@ -77,6 +79,12 @@ type Target struct {
 
 	// RequireUnique makes the statement fail with SQLSTATE 21000 if Keys match several pending rows, whether or not they are locked.
 	RequireUnique bool
+
+	// PartitionedBy names the column of the rows' creation time if it is a partition key. Zone applies if its type has no time zone.
+	PartitionedBy string
+	Zone          *time.Location
+
+	daysSQL string // optional SQL conjunct, starting with AND, that restricts the statement to some days; see partitions.go
 }
 
 // TimestampTarget describes a table with a bigint id and a uuid event id, whose rows are pending
@@ -151,7 +159,7 @@ func (s Target) settleSQL(wanted, ready, deadLetters, allOrNone string) string {
 			w.n in (select n from available)
 		from wanted w left join lateral (
 			select ` + marked + ` as marked from {table} o
-			where {same}
+			where {same}{days}
 			offset 0
 		) present on true
 		where (select count(*) from touched) < cardinality($1){guard}
@@ -194,7 +202,7 @@ func (s *Settler) Settle(ctx context.Context, rows []checkpoint.Pending, out []O
 	case s.After == checkpoint.Keep:
 		err = s.settleKept(ctx, rows, out[first:])
 	default:
-		err = s.settleInOrder(ctx, rows, out[first:])
+		err = s.settleInParts(ctx, rows, out[first:])
 	}
 
 	if pg, ok := errors.AsType[*pgconn.PgError](err); err != nil && (!ok || pg.Code != pgerrcode.LockNotAvailable) {
@@ -205,14 +213,12 @@ func (s *Settler) Settle(ctx context.Context, rows []checkpoint.Pending, out []O
 	return out, nil
 }
 
-// run executes the settle statement once. If it fails, all rows are untried.
-func (s *Settler) run(ctx context.Context, rows []checkpoint.Pending, out []Outcome, allOrNone bool) error {
-	for i := range out {
-		out[i] = Touched
-	}
+// exec executes a settle statement once. If it fails, all rows are untried.
+func (s *Settler) exec(ctx context.Context, prepared statement.Prepared, rows []checkpoint.Pending, out []Outcome, allOrNone bool) error {
+	setAll(out, Touched)
 
 	ids, events, format := s.keys.encode(s.inputRows(rows))
-	result := s.statement.Exec(ctx, [][]byte{ids, events, strconv.AppendBool(nil, allOrNone)}, []int16{format, format, pgx.TextFormatCode})
+	result := prepared.Exec(ctx, [][]byte{ids, events, strconv.AppendBool(nil, allOrNone)}, []int16{format, format, pgx.TextFormatCode})
 	var decodeErr error
 	for result.NextRow() {
 		if err := readOutcome(result.Values(), rows, out); decodeErr == nil {
@@ -221,13 +227,17 @@ func (s *Settler) run(ctx context.Context, rows []checkpoint.Pending, out []Outc
 	}
 
 	if err := s.closeResult(ctx, result); err != nil {
-		for i := range out {
-			out[i] = untried
-		}
+		setAll(out, untried)
 		return err
 	}
 
 	return decodeErr
+}
+
+func setAll(out []Outcome, to Outcome) {
+	for i := range out {
+		out[i] = to
+	}
 }
 
 // closeResult reads the end of a statement's result, and pins the search_path again.
@@ -265,10 +275,10 @@ func (s *Settler) Prepare(ctx context.Context) error {
 	return nil
 }
 
-// Close deallocates the prepared statement. Settlers of the same Subject and connection share it.
+// Close deallocates the prepared statements. Settlers of the same Target and connection share them.
 func (s *Settler) Close(ctx context.Context) error {
 	s.prepared = false
-	return s.statement.Close(ctx)
+	return errors.Join(s.hinted.close(ctx), s.statement.Close(ctx))
 }
 
 // readOutcome decodes one result row of the settle statement into out. Its columns are the ordinal,

@@ -95,8 +95,11 @@ func (p Prepared) Exec(ctx context.Context, args [][]byte, formats []int16) *pgc
 }
 
 // Close deallocates the statement, also for any other Prepared with the same text and connection. It does
-// nothing on a shared connection, or for the zero Prepared.
+// nothing for the zero Prepared.
 func (p Prepared) Close(ctx context.Context) error {
+	if p.cache != nil {
+		return p.cache.remove(ctx, p.conn.PgConn(), p.sql)
+	}
 	if p.name == "" {
 		return nil
 	}

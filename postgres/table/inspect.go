@@ -40,6 +40,8 @@ type Info struct {
 	// MarkMovesRows is true if marking a row changes a partition key. PostgreSQL then deletes the row and inserts it again.
 	MarkMovesRows bool
 
+	partitionedByTime bool // created_at is a partition key, and a timestamp
+
 	// RowSecurity is true if policies apply to this role on the outbox or the relay's own tables.
 	// Inspect accepts only unconditional policies.
 	RowSecurity bool
@@ -113,7 +115,7 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 		return info, err
 	}
 
-	if err := o.readMarkMovesRows(ctx, conn, &info); err != nil {
+	if err := o.readPartitionKeys(ctx, conn, &info); err != nil {
 		return info, err
 	}
 

@@ -75,8 +75,13 @@ func (m Model) PendingSQL(row string) string {
 
 // SettleTarget describes the table for a settle.Settler.
 func (o *Outbox) SettleTarget(info Info) settle.Target {
-	return settle.Target{Table: o.Table, Keys: info.Model.Keys, After: o.AfterPublish, Mark: info.MarkSQL(), Guard: o.GuardSQL("AND"),
+	target := settle.Target{Table: o.Table, Keys: info.Model.Keys, After: o.AfterPublish, Mark: info.MarkSQL(), Guard: o.GuardSQL("AND"),
 		Policies: info.RowSecurity, Generation: info.IDGeneration.SQL, Open: info.Model.PendingSQL, ByID: slices.Contains(info.indexed, info.Model.Keys.ID.Name)}
+	if info.partitionedByTime {
+		target.PartitionedBy = o.Columns.CreatedAt
+		target.Zone = info.Definition.Zone
+	}
+	return target
 }
 
 // HasIntegerID reports whether row ids are integers.
