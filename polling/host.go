@@ -36,6 +36,7 @@ type Host interface {
 type HostedSession struct {
 	Channels       []string // those on which the session may listen
 	OnNotification pgconn.NotificationHandler
+	CleanupSQL     func() string // optional; returns what must run at the end of the session if its connection stays open
 }
 
 // Hosting holds the values by which polling adapts to its Host.

@@ -29,6 +29,8 @@ func (s *session) pollRange(stopCtx, abortCtx context.Context) (b *batch.Batch, 
 		return s.pollHOT(stopCtx, abortCtx)
 	case s.floor != nil:
 		return s.pollAboveFloor(abortCtx)
+	case s.info.Model.MayHaveUnsortedRows():
+		return s.pollOldRows(stopCtx, abortCtx)
 	}
 	return s.poll(abortCtx, nil)
 }

@@ -30,9 +30,9 @@ type Query struct {
 	Order []string // ORDER BY expressions
 	Where string   // condition; may use $5, the filter of Read
 
-	// Narrowing is a further condition on $5, which applies only if Read gets a filter. It has a statement
+	// Narrowed is a condition on $5 that replaces Where if Read gets a filter. It has a statement
 	// of its own, so that it cannot affect the plan or the cost of the other reads.
-	Narrowing string
+	Narrowed string
 
 	MinRows int // raises the row limit of a batch, for a query whose rows are not published
 
@@ -76,7 +76,7 @@ type Reader struct {
 	table     *Table
 	query     Query
 	statement statement.Prepared
-	narrowed  *statement.Prepared // with Query.Narrowing; nil until it is needed
+	narrowed  *statement.Prepared // with Query.Narrowed; nil until it is needed
 	decoder   *decoder.Rows
 	buffer    valueBuffer // reused between batches
 }
@@ -111,15 +111,15 @@ func NewReader(ctx context.Context, conn *LockedConn, q Query) (*Reader, error) 
 
 // forFilter returns the query that Read runs for a filter.
 func (q Query) forFilter(filter []byte) Query {
-	if filter != nil && q.Narrowing != "" {
-		q.Where += " and " + q.Narrowing
+	if filter != nil && q.Narrowed != "" {
+		q.Where = q.Narrowed
 	}
 	return q
 }
 
 // statementFor returns the statement of forFilter, which it prepares if necessary.
 func (r *Reader) statementFor(ctx context.Context, filter []byte) (*statement.Prepared, error) {
-	if filter == nil || r.query.Narrowing == "" {
+	if filter == nil || r.query.Narrowed == "" {
 		return &r.statement, nil
 	}
 

@@ -303,7 +303,12 @@ func (t *Table) release(unlisten string) error {
 		return err
 	}
 
-	_, err := postgres.QuerySimple(ctx, t.conn.PgConn(), "/* walrelay:unlisten */ "+unlisten)
+	sql := "/* walrelay:unlisten */ " + unlisten
+	if cleanup := t.session.CleanupSQL; cleanup != nil {
+		sql += cleanup()
+	}
+
+	_, err := postgres.QuerySimple(ctx, t.conn.PgConn(), sql)
 	return err
 }
 

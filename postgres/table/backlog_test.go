@@ -2,7 +2,6 @@ package table
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 
 	"walrelay/checkpoint"
@@ -55,47 +54,35 @@ func TestCountPendingIsBounded(t *testing.T) {
 	}
 }
 
-// Old rows without times are found before and after the order column is added. Numbering them keeps their order, and lets the index serve a poll.
-func TestNumberingOldRows(t *testing.T) {
+// Only many rows that predate the order column, and have few distinct times, need sorting.
+func TestHasUnsortedRows(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
 	db.Exec(t, fmt.Sprintf(`CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), n int, at timestamptz, published_at timestamptz);
-		INSERT INTO outbox (n, at) SELECT n, now() + n * interval '1 ms' FROM generate_series(1, %d) n`, RangeRows))
+		INSERT INTO outbox (n, at) SELECT n, now() + n * interval '1 ms' FROM generate_series(1, %d) n`, UnsortedSample))
 
 	box := uuidOutbox()
 	conn := db.Connect(t)
-	expect := func(when string, want bool) Info {
+	expect := func(when string, want bool) {
 		t.Helper()
 		info, err := box.Describe(t.Context(), conn)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := box.HasUnsortedRows(t.Context(), conn, info); got != want {
-			t.Errorf("%s: got %v, want %v", when, got, want)
+		if got, err := box.HasUnsortedRows(t.Context(), conn, info); got != want || err != nil {
+			t.Errorf("%s: got %v and %v, want %v", when, got, err, want)
 		}
-		return info
 	}
+
+	expect("before the migration", false)
+	db.Exec(t, "ALTER TABLE outbox ADD walrelay_order bigint DEFAULT 0")
+	expect("after the migration", true)
 
 	box.Columns.CreatedAt = "at"
 	expect("with distinct times", false)
+	db.Exec(t, "UPDATE outbox SET at = now() + interval '1 h' WHERE n > 100")
+	expect("with equal times after distinct ones", true)
+
 	box.Columns.CreatedAt = "created_at"
-	expect("before the migration", true)
-
-	// The row of a later transaction sorts last among the old ones, although it reuses the first place in the table.
-	db.Exec(t, "DELETE FROM outbox WHERE n = 1")
-	db.Exec(t, "VACUUM outbox")
-	db.Exec(t, fmt.Sprintf("INSERT INTO outbox (n) VALUES (%d); ALTER TABLE outbox ADD walrelay_order bigint DEFAULT 0", RangeRows+1))
-	info := expect("after the migration", true)
-
-	db.Exec(t, box.NumberOldRowsSQL(info))
-	expect("after the numbering", false)
-	if n := db.Text(t, "SELECT count(*) FROM outbox WHERE walrelay_order <> n - 1"); n != "0" {
-		t.Errorf("%s rows are out of order", n)
-	}
-
-	db.Exec(t, "CREATE INDEX ON outbox (walrelay_order) WHERE published_at IS NULL; ANALYZE outbox")
-	plan := db.Text(t, "EXPLAIN (ANALYZE, FORMAT JSON) SELECT * FROM outbox l WHERE published_at IS NULL ORDER BY "+
-		strings.Join(info.Model.Order, ", ")+" LIMIT 500")
-	if !strings.Contains(plan, `"Actual Rows": 501`) {
-		t.Errorf("a poll of 500 rows does not stop after them: %s", plan)
-	}
+	db.Exec(t, "UPDATE outbox SET published_at = now() WHERE n = 1")
+	expect("with fewer rows", false)
 }

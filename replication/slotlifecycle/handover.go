@@ -147,11 +147,19 @@ func (s *Start) PendingRows(ctx context.Context, verifyLock func(context.Context
 		return nil, err
 	}
 
-	s.snapshot, rows, err = s.snapshotPending(ctx)
+	unsorted, err := s.outbox.HasUnsortedRows(ctx, s.sql, s.info) // only polling sorts those without a statement timeout
 	if err != nil {
 		return nil, err
 	}
-	if len(rows) > copyLimit {
+
+	if !unsorted {
+		s.snapshot, rows, err = s.snapshotPending(ctx)
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	if unsorted || len(rows) > copyLimit {
 		s.lifecycle.setup.prepared = 0
 		return nil, errors.Join(ErrNeedsPolling, s.writeState(ctx, state.State{Phase: state.Polling}))
 	}

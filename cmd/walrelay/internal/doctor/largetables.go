@@ -4,10 +4,6 @@ import (
 	"context"
 	"strings"
 
-	"walrelay/checkpoint"
-	"walrelay/postgres/state"
-	"walrelay/postgres/table"
-	"walrelay/relay"
 	"walrelay/relay/maintenance"
 	"walrelay/relay/monitor"
 )
@@ -38,21 +34,4 @@ func (c *checker) checkRunningRetention(running Running, prefix string) {
 		}
 		c.warn("retention", prefix+"the relay's last retention round failed: "+cause, fix...)
 	}
-}
-
-// checkUnsortedRows warns if publishing the rows that predate the order column would be slow.
-func (d *database) checkUnsortedRows(ctx context.Context) {
-	publishes := d.cfg.Relay.ExistingRows == relay.PublishRows && d.outbox.AfterPublish != checkpoint.Keep
-	if !publishes || !d.server.Model.HasOrderColumn() || !d.outbox.HasUnsortedRows(ctx, d.conn, d.server) {
-		return
-	}
-
-	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
-	if err != nil || leavesKeep { // checkLastSettings reports the error, and a relay that leaves keep only marks the rows
-		return
-	}
-
-	d.warn("rows", table.UnsortedRowsCost,
-		do("stop the relay, and number the rows as the table's owner; that sorts them once, keeps their order, and blocks no insert"),
-		sql("%s", d.outbox.NumberOldRowsSQL(d.server)), sql("VACUUM ANALYZE %s", d.outbox.Table.SQL()))
 }

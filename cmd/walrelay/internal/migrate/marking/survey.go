@@ -48,7 +48,7 @@ func refuse(remedy, reason string, args ...any) error {
 // NewPlan returns the steps that the table still needs. conn must come from postgres.Connect.
 func NewPlan(ctx context.Context, conn *pgx.Conn, o Options) (Plan, error) {
 	s := &survey{Options: o, conn: conn, outbox: o.Slots.Outbox}
-	reads := []func(context.Context) error{s.readTable, s.readColumns, s.readExistingRows, s.readUnsortedRows, s.readPublication, s.readIndexes, s.readGrants}
+	reads := []func(context.Context) error{s.readTable, s.readColumns, s.readExistingRows, s.readPublication, s.readIndexes, s.readGrants}
 	for _, read := range reads {
 		if err := read(ctx); err != nil {
 			return Plan{}, err
