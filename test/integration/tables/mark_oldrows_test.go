@@ -58,15 +58,17 @@ func expectOldRows(t *testing.T, f *fixture.Fixture, want int) {
 func TestOldRowsAreSortedOnce(t *testing.T) {
 	t.Parallel()
 	f := newOldRows(t)
+	f.Setenv("POLLING_BATCH_ROWS", "100")
 	relay := f.Binary(t)
 	expectOldRows(t, f, oldRowCount)
 	relay.Stop(t)
 
-	// A backend reports its counts when it exits, at the latest. Sorting for each batch would read a row 24 times on average.
+	// A backend reports its counts when it exits, at the latest. They include about twelve reads of each row by the migration
+	// and the relay's start. Sorting for each batch would add 60.
 	ctx := fixture.Within(t, fixture.Limit)
 	f.DB.Eventually(ctx, t, "t", fmt.Sprintf("SELECT n_tup_upd >= %d FROM pg_stat_user_tables WHERE relname = 'outbox'", oldRowCount))
 	reads, _ := strconv.Atoi(f.DB.Text(t, "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'outbox'"))
-	if reads > 12*oldRowCount {
+	if reads > 24*oldRowCount {
 		t.Errorf("%d rows were read to publish %d", reads, oldRowCount)
 	}
 }
