@@ -20,7 +20,10 @@ const relaxedHeadersCheck = "check (jsonb_typeof(%[1]s) = 'object' or %[1]s in (
 // relaxLockTimeout is short because the service's inserts queue behind the ALTER TABLE, and the change is optional.
 const relaxLockTimeout = "500ms"
 
-const strictHeadersNote = "rejects null and [] as headers"
+const (
+	strictHeadersNote    = "rejects null and [] as headers"
+	relaxableHeadersNote = strictHeadersNote + ": walrelay migrate up makes it accept them"
+)
 
 // relaxHeadersSQL returns the statement that replaces the strict check, or "" if the table does not have it. NOT VALID
 // avoids a scan, which could find nothing: the existing rows have passed the stricter check. A check with another name
@@ -81,7 +84,7 @@ func describeHeadersCheck(ctx context.Context, conn *pgx.Conn, o Options, step S
 	case sql == "":
 		return nil, err
 	case step.State == Applied:
-		return []string{strictHeadersNote + ": walrelay migrate up makes it accept them"}, nil
+		return []string{relaxableHeadersNote}, nil
 	}
 	return []string{strictHeadersNote + "; to accept them, run:" + postgres.ShowSQL("%s", strings.TrimSuffix(sql, ";"))}, nil
 }

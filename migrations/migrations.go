@@ -99,6 +99,7 @@ type Options struct {
 	HOT bool
 
 	unsafe unsafeInstallation
+	known  *facts // nil unless the database is only read
 }
 
 // Migration is one rendered SQL file.

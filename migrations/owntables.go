@@ -65,16 +65,11 @@ func planRefusal(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Ste
 		return step, nil
 	}
 
-	relay := o.relay(conn)
-	_, deadLetters, err := relay.ReadAttributes(ctx, conn)
-	if err != nil {
+	if taken, err := o.deadLetterNameTaken(ctx, conn); !taken {
 		return step, err
 	}
-	if !table.DeadLetterNameTaken(deadLetters) {
-		return step, nil
-	}
 
-	step.refusal = relay.NameTakenError()
+	step.refusal = o.relay(conn).NameTakenError()
 	if step.version == deadLetterVersion {
 		step.Notes = append(step.Notes, step.refusal.Error())
 	}

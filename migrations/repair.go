@@ -43,11 +43,15 @@ func planRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step
 	return step, nil
 }
 
-// repairHistory repairs walrelay_migrations, without which no migration can be recorded.
-func repairHistory(ctx context.Context, conn *pgx.Conn, schema string) error {
-	shape := catalog.Shape{
+func historyShape(schema string) catalog.Shape {
+	return catalog.Shape{
 		Table: history(schema), Key: []string{"version", "makes"}, Defaults: map[string]string{"applied_at": "now()", "applied_by": "current_user"},
 	}
+}
+
+// repairHistory repairs walrelay_migrations, without which no migration can be recorded.
+func repairHistory(ctx context.Context, conn *pgx.Conn, schema string) error {
+	shape := historyShape(schema)
 	damage, err := shape.Check(ctx, conn)
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/caarlos0/env/v11"
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
@@ -245,15 +246,33 @@ func (f *migrateFlags) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.hot, "hot", false, "create the table for HOT updates: faster marking, twice the size")
 }
 
+// flagsOf returns the values of the flags that add has defined for cmd.
+func flagsOf(cmd *cobra.Command) migrateFlags {
+	value := func(name string) string { return cmd.Flag(name).Value.String() }
+	return migrateFlags{
+		payload:     value("payload"),
+		notify:      value("notify") == "true",
+		partitioned: value("partitioned") == "true",
+		hot:         value("hot") == "true",
+		functions:   value("functions") == "true",
+	}
+}
+
 // migrateOptions loads the settings. KAFKA_BROKERS is optional, and so is DATABASE_URL unless the
 // command connects.
 func migrateOptions(f migrateFlags, connects bool) (config.Config, migrations.Options, error) {
+	return optionsFrom(os.Environ(), f, connects)
+}
+
+// optionsFrom is migrateOptions for the variables of a pipeline.
+func optionsFrom(environ []string, f migrateFlags, connects bool) (config.Config, migrations.Options, error) {
+	variables := env.ToMap(environ)
 	optional := []string{"KAFKA_BROKERS"}
 	if !connects {
 		optional = append(optional, "DATABASE_URL")
 	}
 
-	cfg, _, err := config.Load(os.Environ(), optional...)
+	cfg, _, err := config.Load(environ, optional...)
 	if err != nil {
 		return cfg, migrations.Options{}, err
 	}
@@ -264,10 +283,10 @@ func migrateOptions(f migrateFlags, connects bool) (config.Config, migrations.Op
 	}
 
 	o := migrations.Options{Table: table, Columns: cfg.Outbox.Columns, Publication: cfg.Replication.Publication,
-		Slot: cfg.Replication.Slot, Payload: f.payload, Chosen: os.Getenv("OUTBOX_TABLE") != "",
+		Slot: cfg.Replication.Slot, Payload: f.payload, Chosen: variables["OUTBOX_TABLE"] != "",
 		Pending: cfg.Outbox.Pending, Published: cfg.Outbox.Published, Notify: f.notify, Polling: cfg.Relay.Mode == relay.Polling, Retention: cfg.Relay.Retention > 0,
 		KeepDeadLetters: cfg.Relay.KeepDeadLetters, Partitioned: f.partitioned, HOT: f.hot, Functions: f.functions, MessagePrefix: cfg.Replication.MessagePrefix}
-	if os.Getenv("RELAY_AFTER_PUBLISH") != "" {
+	if variables["RELAY_AFTER_PUBLISH"] != "" {
 		o.After = cfg.Relay.AfterPublish
 	}
 
@@ -341,10 +360,14 @@ func printServerNotes(ctx context.Context, w io.Writer, conn *pgx.Conn, o migrat
 	}
 
 	notes, err := migrations.ServerNotes(ctx, conn, o)
+	listServerNotes(w, notes)
+	return err
+}
+
+func listServerNotes(w io.Writer, notes []string) {
 	if len(notes) > 0 {
 		fmt.Fprintln(w, printer.FoldList(w, "\nthe server needs attention:\n  "+strings.Join(notes, "\n  ")))
 	}
-	return err
 }
 
 // createShardPublications prepares RELAY_SHARDS for a relay that does not own the table. It changes neither the shard

@@ -25,7 +25,7 @@ const tenantLockTimeout = "2s"
 // ForEachTable repeats a migrate command for the selected tables of OUTBOX_TABLES, even if some fail.
 // Except for role and mark, these include the tables that matching schemas still lack.
 //
-// It handles one table at a time, because the slot budget goes to the tables that were created first,
+// It changes one table at a time, because the slot budget goes to the tables that were created first,
 // and because the tables of one schema share the migration lock.
 func ForEachTable(selection string, run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) (err error) {
@@ -64,12 +64,20 @@ func ForEachTable(selection string, run func(*cobra.Command, []string) error) fu
 
 		cli.EnterFleet(cmd, selection)
 		fleetCtx := cmd.Context()
+		var unchanged map[string]report
+		if cmd.Name() == "up" {
+			unchanged = findUnchanged(cmd, f.Tables)
+			cmd.SetContext(fleetCtx)
+		}
+
 		for _, p := range f.Tables {
 			if err := cli.EnterPipeline(cmd, p); err != nil {
 				return err
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), "-- pipeline %q\n", p.Name) // the output may be SQL
-			if err := run(cmd, args); err != nil {
+			if write := unchanged[p.Name]; write != nil {
+				write(cmd.OutOrStdout())
+			} else if err := run(cmd, args); err != nil {
 				f.Fail(p, err)
 			}
 			cmd.SetContext(fleetCtx)

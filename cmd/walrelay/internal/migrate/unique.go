@@ -10,6 +10,7 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/postgres/setup"
+	"walrelay/postgres/table"
 )
 
 // adviseUniqueIDs warns if nothing makes the row ids of the outbox unique.
@@ -25,9 +26,12 @@ func adviseUniqueIDs(ctx context.Context, w io.Writer, conn *pgx.Conn, cfg confi
 		return nil // the migration itself has succeeded
 	}
 
+	printUniqueIDsAdvice(w, outbox, info)
+	return nil
+}
+
+func printUniqueIDsAdvice(w io.Writer, outbox *table.Outbox, info table.Info) {
 	if warning, _ := outbox.AdviseUniqueKeys(info); warning != "" {
 		fmt.Fprintf(w, "\nwarning: %s. Run %s for the fix.\n", printer.Escape(warning), outbox.Command("doctor"))
 	}
-
-	return nil
 }
