@@ -1,12 +1,15 @@
 package compare
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -95,7 +98,51 @@ func (f *compareFlags) check(names []string) error {
 		return errors.New("--per-tx must be between 1 and 1000, and at most --rate")
 	}
 
+	return f.checkFiles()
+}
+
+// checkFiles verifies that the reports can be written, before the measurements take minutes.
+func (f *compareFlags) checkFiles() error {
+	if f.html != "" {
+		if err := checkWritable(f.html); err != nil {
+			return fmt.Errorf("--html: cannot write %s: %w", f.html, err)
+		}
+	}
+	if f.json == "" || f.json == "-" {
+		return nil
+	}
+
+	if filepath.Clean(f.json) == filepath.Clean(f.html) {
+		return errors.New("--html and --json must name different files")
+	}
+	if err := checkWritable(f.json); err != nil {
+		return fmt.Errorf("--json: cannot write %s: %w", f.json, err)
+	}
 	return nil
+}
+
+// checkWritable leaves an existing file unchanged, and leaves no new one. Its error has no path.
+func checkWritable(name string) error {
+	info, err := os.Stat(name)
+	isNew := errors.Is(err, fs.ErrNotExist)
+	if err == nil && !info.Mode().IsRegular() && !info.IsDir() {
+		return nil // closing a pipe would end its reader
+	}
+
+	var file *os.File
+	if isNew {
+		file, err = os.CreateTemp(filepath.Dir(name), ".walrelay-")
+	} else {
+		file, err = os.OpenFile(name, os.O_WRONLY, 0)
+	}
+	if err != nil {
+		return cmp.Or(errors.Unwrap(err), err)
+	}
+
+	if isNew {
+		return errors.Join(file.Close(), os.Remove(file.Name()))
+	}
+	return file.Close()
 }
 
 func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err error) {
@@ -126,6 +173,7 @@ func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err e
 	f.Database = cfg.Database.URL
 	f.Brokers = strings.Join(cfg.Kafka.Brokers, ",")
 	f.Environ = environ
+	f.PollingInterval = cfg.Polling.Interval
 
 	connect, err := cfg.Kafka.Connect(slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -150,10 +198,6 @@ func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err e
 // write writes the report in the requested formats.
 func (f *compareFlags) write(r *Report, stdout io.Writer) error {
 	var errs []error
-	if f.html != "" {
-		errs = append(errs, toFile(f.html, r.HTML))
-	}
-
 	switch f.json {
 	case "":
 		errs = append(errs, r.Text(stdout))
@@ -164,7 +208,11 @@ func (f *compareFlags) write(r *Report, stdout io.Writer) error {
 	}
 
 	if f.html != "" {
-		f.logf("report: %s", f.html)
+		err := toFile(f.html, r.HTML)
+		if err == nil {
+			f.logf("report: %s", f.html)
+		}
+		errs = append(errs, err)
 	}
 
 	return errors.Join(errs...)

@@ -36,6 +36,8 @@ type Options struct {
 	PerTx   int           // events per transaction
 	Modes   []string      // names from allModes, in the order of measurement
 
+	PollingInterval time.Duration // of the relay under test, for the report
+
 	Relay   []string       // command of the relay under test; it writes its trace to file descriptor 3
 	Environ []string       // base environment of the relay
 	Line    *progress.Line // shows the progress and the log
@@ -62,9 +64,12 @@ type Mode struct {
 // allModes returns the modes. The report compares the first with the others.
 func allModes() []Mode {
 	return []Mode{
-		{Name: "wal", what: "the write-ahead log, by logical replication", env: []string{"RELAY_MODE=wal"}, slot: true},
-		{Name: "polling+notify", what: "the table, woken by NOTIFY", env: []string{"RELAY_MODE=polling", "POLLING_NOTIFY=on"}, notify: true},
-		{Name: "polling", what: "the table, every POLLING_INTERVAL", env: []string{"RELAY_MODE=polling", "POLLING_NOTIFY=off"}},
+		{Name: "wal", what: "reads the write-ahead log by logical replication", env: []string{"RELAY_MODE=wal"}, slot: true},
+		{
+			Name: "polling+notify", what: "queries the table when a trigger sends NOTIFY, and at least every POLLING_INTERVAL",
+			env: []string{"RELAY_MODE=polling", "POLLING_NOTIFY=on"}, notify: true,
+		},
+		{Name: "polling", what: "queries the table every POLLING_INTERVAL, which determines its latency", env: []string{"RELAY_MODE=polling", "POLLING_NOTIFY=off"}},
 	}
 }
 
@@ -113,7 +118,7 @@ func runModes(ctx context.Context, o Options) (*Report, error) {
 
 	r := &Report{
 		At: time.Now().UTC().Truncate(time.Second), Machine: child.Machine(), Servers: o.Servers,
-		Rate: o.Rate, Seconds: o.For.Seconds(), Payload: o.Payload, PerTx: o.PerTx,
+		Rate: o.Rate, Seconds: o.For.Seconds(), Payload: o.Payload, PerTx: o.PerTx, PollingInterval: o.PollingInterval.String(),
 	}
 
 	id := make([]byte, 4)

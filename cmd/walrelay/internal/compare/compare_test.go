@@ -63,7 +63,8 @@ func TestTrace(t *testing.T) {
 func report(t *testing.T) *Report {
 	t.Helper()
 	r := &Report{At: time.Date(2026, 2, 3, 4, 5, 6, 0, time.UTC), Machine: "2 cores", Servers: "PostgreSQL 17", Rate: 100, Seconds: 5, Payload: 300, PerTx: 1,
-		Baseline: Result{Mode: "writers alone", Cost: Cost{Transactions: 1, WAL: 700}}, Skipped: []Skipped{{"polling", "a <reason>"}}}
+		PollingInterval: "250ms",
+		Baseline:        Result{Mode: "writers alone", Cost: Cost{Transactions: 1, WAL: 700}}, Skipped: []Skipped{{"polling", "a <reason>"}}}
 
 	for k, slow := range []time.Duration{1, 100} {
 		j := newJournal()
@@ -150,7 +151,7 @@ func TestHTML(t *testing.T) {
 			t.Errorf("%q is missing", want)
 		}
 	}
-	if n := strings.Count(page, "<svg"); n != 2 || n != strings.Count(page, "</svg>") {
+	if n := strings.Count(page, `<svg role="img"`); n != 2 || strings.Count(page, "<svg") != strings.Count(page, "</svg>") {
 		t.Errorf("got %d charts, want 2", n)
 	}
 }

@@ -73,7 +73,7 @@ func (r *Report) conclude() {
 	}
 
 	if first.replicas == 1 && len(headline) > 0 && r.measured("wal") && r.measured("polling+notify") {
-		r.Conclusion = append(r.Conclusion, "The topic was not replicated. With replicas, wal has a smaller lead over polling+notify, or none.")
+		r.Conclusion = append(r.Conclusion, "The topic was not replicated. "+effectOfReplicas(first, r.Modes[1], headline))
 	}
 
 	for _, p := range r.supported(p50, p90, p99, p999) {
@@ -85,6 +85,16 @@ func (r *Report) conclude() {
 			r.sample(), p99.oneIn*tailEvents))
 	}
 	r.warnIfOverloaded()
+}
+
+// effectOfReplicas qualifies the comparison of wal with polling+notify. It speaks of a lead only if wal has one at each percentile.
+func effectOfReplicas(wal, notify Result, headline []percentile) string {
+	for _, p := range headline {
+		if p.value(notify.Spans[0]) < similarRatio*p.value(wal.Spans[0]) {
+			return "Replicas would add latency to every mode."
+		}
+	}
+	return "With replicas, wal has a smaller lead over polling+notify, or none."
 }
 
 func (r *Report) measured(mode string) bool {

@@ -1,6 +1,7 @@
 package compare
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -120,5 +121,35 @@ func TestColourDoesNotDependOnOtherModes(t *testing.T) {
 	r := Report{Modes: []Result{{Mode: "polling"}}}
 	if legend := r.legend(); !strings.Contains(legend, `class="b2"`) {
 		t.Errorf("the legend is %s, want polling's usual class b2", legend)
+	}
+}
+
+func TestNoLeadIsClaimedUnlessWALWon(t *testing.T) {
+	for _, c := range []struct {
+		p50, p99 float64 // of polling+notify
+		lead     bool
+	}{{2, 4, true}, {0.5, 1, false}, {1.1, 2.1, false}, {2, 1, false}} {
+		r := Report{Rate: 200, Modes: []Result{measured("wal", 4000, 1, 2), measured("polling+notify", 4000, c.p50, c.p99)}}
+		r.Modes[0].replicas = 1
+		r.conclude()
+		if got := strings.Contains(strings.Join(r.Conclusion, " "), "lead"); got != c.lead {
+			t.Errorf("%+v: %q", c, r.Conclusion)
+		}
+	}
+}
+
+func TestReportBeginsWithWhatItsHeadlineDependsOn(t *testing.T) {
+	var text, page strings.Builder
+	r := report(t)
+	if err := errors.Join(r.Text(&text), r.HTML(&page)); err != nil {
+		t.Fatal(err)
+	}
+
+	head, _, _ := strings.Cut(text.String(), "events/s for")
+	card, _, _ := strings.Cut(page.String(), "</section>")
+	for _, want := range []string{"POLLING_INTERVAL=250ms", "polling was skipped", "logical replication", "trigger sends NOTIFY", "queries the table every"} {
+		if !strings.Contains(head, want) || !strings.Contains(card, want) {
+			t.Errorf("want %q at the start of both:\n%s\n%s", want, head, card)
+		}
 	}
 }

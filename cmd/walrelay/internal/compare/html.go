@@ -14,22 +14,11 @@ import (
 //go:embed report.html
 var page string
 
-// The plot area, in SVG units.
-const (
-	plotWidth  = 640.0
-	plotHeight = 260.0
-	plotLeft   = 56.0
-	plotTop    = 12.0
-	plotBottom = 34.0
-)
-
-// figure is a chart with one shape per mode.
+// figure is a chart with one shape per mode. Its coordinates are percentages of the plot area.
 type figure struct {
-	xTicks      []tick
-	yTicks      []tick
-	shapes      []shape
-	left, right float64
-	top, bottom float64
+	xTicks []tick
+	yTicks []tick
+	shapes []shape
 }
 
 type tick struct {
@@ -51,7 +40,7 @@ func (r *Report) HTML(w io.Writer) error {
 		"{totals}", r.totals(), "{legend}", legend, "{percentiles}", r.percentiles().draw("curve", "latency by percentile"),
 		"{distribution}", r.distribution().draw("area", "distribution of latency"),
 		"{summary}", r.summary(), "{headings}", r.headings("<th>%s</th>"),
-		"{stages}", r.stageBars(), "{spans}", r.spans(), "{costs}", r.costs(), "{skipped}", r.skipped(),
+		"{stages}", r.stageBars(), "{spans}", r.spans(), "{costs}", r.costs(), "{modes}", r.modes(),
 	).WriteString(w, page)
 	return err
 }
@@ -75,6 +64,10 @@ func (r *Report) summary() string {
 
 	for _, line := range r.Conclusion {
 		out.WriteString(markup(`<p class="conclusion">%s</p>`, line))
+	}
+
+	for _, l := range r.Skipped {
+		out.WriteString(markup(`<p class="warning">%s was skipped: %s</p>`, l.Mode, l.Reason))
 	}
 	return out.String()
 }
@@ -113,12 +106,12 @@ func (r *Report) costs() string {
 	return out.String()
 }
 
-func (r *Report) skipped() string {
+func (r *Report) modes() string {
 	var out strings.Builder
-	for _, l := range r.Skipped {
-		out.WriteString(markup("<p>%s was skipped: %s</p>", l.Mode, l.Reason))
+	for _, m := range allModes() {
+		out.WriteString(markup("<li><b>%s</b> %s.</li>", m.Name, m.what))
 	}
-	return out.String()
+	return "<ul>" + out.String() + markup("</ul><p>This run used POLLING_INTERVAL=%s.</p>", r.PollingInterval)
 }
 
 func (r *Report) legend() string {
@@ -193,38 +186,35 @@ func (s scale) ticks(at func(float64) float64) []tick {
 	return all
 }
 
-func frame() figure {
-	return figure{left: plotLeft, right: plotWidth - 24, top: plotTop, bottom: plotHeight - plotBottom}
-}
-
-// draw renders the figure as SVG.
+// draw renders the figure as SVG. Only the inner element is scaled, so the labels have the same size on any screen.
 func (f figure) draw(class, label string) string {
 	var out strings.Builder
-	out.WriteString(markup(`<svg viewBox="0 0 %g %g" role="img" aria-label="%s">`, plotWidth, plotHeight, label))
+	out.WriteString(markup(`<div class="chart"><svg role="img" aria-label="%s">`, label))
 
 	for _, t := range f.yTicks {
-		out.WriteString(markup(`<line class="grid" x1="%g" x2="%g" y1="%.1f" y2="%.1f"/><text x="%g" y="%.1f" dy="4" text-anchor="end">%s</text>`,
-			f.left, f.right, t.at, t.at, f.left-6, t.at, t.label))
+		out.WriteString(markup(`<line class="grid" x2="100%%" y1="%.2[1]f%%" y2="%.2[1]f%%"/><text x="-6" y="%.2[1]f%%" dy="4" text-anchor="end">%[2]s</text>`,
+			t.at, t.label))
 	}
 
 	for _, t := range f.xTicks {
-		out.WriteString(markup(`<line class="grid" y1="%g" y2="%g" x1="%.1f" x2="%.1f"/><text x="%.1f" y="%g" text-anchor="middle">%s</text>`,
-			f.top, f.bottom, t.at, t.at, t.at, f.bottom+18, t.label))
+		out.WriteString(markup(`<line class="grid" y2="100%%" x1="%.2[1]f%%" x2="%.2[1]f%%"/><text x="%.2[1]f%%" y="100%%" dy="18" text-anchor="middle">%[2]s</text>`,
+			t.at, t.label))
 	}
 
+	out.WriteString(`<svg viewBox="0 0 100 100" preserveAspectRatio="none">`)
 	for _, s := range f.shapes {
 		out.WriteString(markup(`<path class="%s m%d" d="%s"><title>%s</title></path>`, class, s.n, s.path, s.mode))
 	}
 
-	return out.String() + "</svg>"
+	return out.String() + "</svg></svg></div>"
 }
 
-func (f figure) x(share float64) float64 { return f.left + share*(f.right-f.left) }
-func (f figure) y(share float64) float64 { return f.bottom - share*(f.bottom-f.top) }
+func (figure) x(share float64) float64 { return 100 * share }
+func (figure) y(share float64) float64 { return 100 * (1 - share) }
 
 // percentiles plots latency by percentile, with p90, p99 and p99.9 evenly spaced.
 func (r *Report) percentiles() figure {
-	f := frame()
+	var f figure
 	s := r.scaleOf()
 
 	// End the axis at the highest percentile that the sample is large enough for.
@@ -245,7 +235,7 @@ func (r *Report) percentiles() figure {
 			if path.Len() == 0 {
 				command = "M"
 			}
-			fmt.Fprintf(&path, "%s%.1f %.1f", command, f.x(step/rarest), f.y(s.of(ms64(max(m.total.Min(), m.total.ValueAtPercentile(p))))))
+			fmt.Fprintf(&path, "%s%.2f %.2f", command, f.x(step/rarest), f.y(s.of(ms64(max(m.total.Min(), m.total.ValueAtPercentile(p))))))
 		}
 
 		f.shapes = append(f.shapes, shape{mode: m.Mode, n: modeIndex(m.Mode), path: path.String()})
@@ -256,7 +246,7 @@ func (r *Report) percentiles() figure {
 
 // distribution plots a latency histogram for each mode.
 func (r *Report) distribution() figure {
-	f := frame()
+	var f figure
 	s := r.scaleOf()
 	f.xTicks = s.ticks(f.x)
 
@@ -284,11 +274,11 @@ func (r *Report) distribution() figure {
 
 	for i, m := range r.Modes {
 		var path strings.Builder
-		fmt.Fprintf(&path, "M%.1f %.1f", f.x(0), f.y(0))
+		fmt.Fprintf(&path, "M%.2f %.2f", f.x(0), f.y(0))
 		for b, v := range shares[i] {
-			fmt.Fprintf(&path, "L%.1f %.1fL%.1f %.1f", f.x(float64(b)/bins), f.y(v/most), f.x(float64(b+1)/bins), f.y(v/most))
+			fmt.Fprintf(&path, "L%.2f %.2fL%.2f %.2f", f.x(float64(b)/bins), f.y(v/most), f.x(float64(b+1)/bins), f.y(v/most))
 		}
-		fmt.Fprintf(&path, "L%.1f %.1fZ", f.x(1), f.y(0))
+		fmt.Fprintf(&path, "L%.2f %.2fZ", f.x(1), f.y(0))
 		f.shapes = append(f.shapes, shape{mode: m.Mode, n: modeIndex(m.Mode), path: path.String()})
 	}
 

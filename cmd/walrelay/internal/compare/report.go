@@ -17,13 +17,16 @@ type Report struct {
 	Warnings   []string `json:"warnings,omitempty"`
 	Supported  []string `json:"supported_percentiles,omitempty"` // those that the sample is large enough for
 
-	At       time.Time `json:"at"`
-	Machine  string    `json:"machine"`
-	Servers  string    `json:"servers"`
-	Rate     int       `json:"events_per_second"`
-	Seconds  float64   `json:"seconds"`
-	Payload  int       `json:"payload_bytes"`
-	PerTx    int       `json:"events_per_transaction"`
+	At      time.Time `json:"at"`
+	Machine string    `json:"machine"`
+	Servers string    `json:"servers"`
+	Rate    int       `json:"events_per_second"`
+	Seconds float64   `json:"seconds"`
+	Payload int       `json:"payload_bytes"`
+	PerTx   int       `json:"events_per_transaction"`
+
+	PollingInterval string `json:"polling_interval"`
+
 	Baseline Result    `json:"baseline"`
 	Modes    []Result  `json:"modes"`
 	Skipped  []Skipped `json:"left_out,omitempty"`
@@ -105,6 +108,14 @@ func (r *Report) Text(out io.Writer) error {
 	for _, line := range r.Conclusion {
 		fmt.Fprintln(w, " ", line)
 	}
+	for _, l := range r.Skipped {
+		fmt.Fprintf(w, "  %s was skipped: %s\n", l.Mode, l.Reason)
+	}
+
+	fmt.Fprintf(w, "\nModes, with POLLING_INTERVAL=%s\n", r.PollingInterval)
+	for _, m := range allModes() {
+		fmt.Fprintf(w, "  %-15s %s\n", m.Name, m.what)
+	}
 
 	fmt.Fprintf(w, "\n%s; %s, on %s\n\n", r.load(), r.Servers, r.Machine)
 	fmt.Fprintf(w, "%-40s%s\n", "ms", r.headings(" %9s"))
@@ -127,10 +138,6 @@ func (r *Report) Text(out io.Writer) error {
 	}
 
 	fmt.Fprintln(w, "CPU and RSS are for the relay. Transactions and WAL include the writers and any other activity.")
-	for _, l := range r.Skipped {
-		fmt.Fprintf(w, "%s was skipped: %s\n", l.Mode, l.Reason)
-	}
-
 	return w.Flush()
 }
 
