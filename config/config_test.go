@@ -353,7 +353,7 @@ func TestSettingsDocIsCurrent(t *testing.T) {
 func TestEffectiveSettings(t *testing.T) {
 	cfg, _, err := Load([]string{
 		"DATABASE_URL=postgres://me:secret@db/shop", "KAFKA_BROKERS=a:1,b:2", "RELAY_MODE=WAL", "KAFKA_SASL_MECHANISM=plain",
-		"KAFKA_SASL_USERNAME=u", "KAFKA_SASL_PASSWORD=hush", "LOG_LEVEL=info",
+		"KAFKA_SASL_USERNAME=u", "KAFKA_SASL_PASSWORD=hush", "LOG_LEVEL=info", "KAFKA_TOPIC_CONFIG=retention.ms=1, cleanup.policy=compact,delete",
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -367,9 +367,16 @@ func TestEffectiveSettings(t *testing.T) {
 	for name, want := range map[string]Value{
 		"DATABASE_URL": {Value: "postgres://me@db:5432/shop"}, "KAFKA_BROKERS": {Value: "a:1,b:2"}, "RELAY_MODE": {Value: "wal"},
 		"KAFKA_SASL_PASSWORD": {Value: "(set)"}, "LOG_LEVEL": {Value: "INFO", Default: true}, "RELAY_SWEEP_INTERVAL": {Value: "1m0s", Default: true},
+		"KAFKA_TOPIC_CONFIG": {Value: "retention.ms=1,cleanup.policy=compact,delete"},
 	} {
 		if want.Name = name; got[name] != want {
 			t.Errorf("%+v, want %+v", got[name], want)
+		}
+	}
+
+	for name, v := range got {
+		if strings.Contains(v.Value, "[") {
+			t.Errorf("%s is shown in Go's notation: %s", name, v.Value)
 		}
 	}
 }

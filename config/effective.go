@@ -2,7 +2,9 @@ package config
 
 import (
 	"fmt"
+	"maps"
 	"reflect"
+	"slices"
 	"strings"
 )
 
@@ -19,11 +21,7 @@ func Effective(cfg Config) []Value {
 	var all []Value
 	for _, s := range Settings() {
 		field := reflect.ValueOf(cfg).FieldByIndex(s.index)
-		v := Value{Name: s.Name, Value: fmt.Sprint(field.Interface()), Default: field.IsZero()}
-		if field.Kind() == reflect.Slice {
-			v.Value = strings.Trim(strings.ReplaceAll(v.Value, " ", ","), "[]")
-		}
-
+		v := Value{Name: s.Name, Value: formatValue(field.Interface()), Default: field.IsZero()}
 		if def, err := defaultOf(s); err == nil {
 			v.Default = reflect.DeepEqual(def, field.Interface())
 		}
@@ -42,6 +40,21 @@ func Effective(cfg Config) []Value {
 		all = append(all, v)
 	}
 	return all
+}
+
+// formatValue returns a setting as it is written in the environment.
+func formatValue(value any) string {
+	switch value := value.(type) {
+	case []string:
+		return strings.Join(value, ",")
+	case map[string]string:
+		var pairs []string
+		for _, name := range slices.Sorted(maps.Keys(value)) {
+			pairs = append(pairs, name+"="+value[name])
+		}
+		return strings.Join(pairs, ",")
+	}
+	return fmt.Sprint(value)
 }
 
 // defaultOf returns the parsed default of a setting.

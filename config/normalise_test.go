@@ -44,7 +44,7 @@ func TestValuesAreNormalised(t *testing.T) {
 		{"KAFKA_MAX_MESSAGE_BYTES=2MiB", "2097152"},
 		{"KAFKA_MAX_MESSAGE_BYTES=2000000", "2000000"},
 		{"KAFKA_MAX_REQUEST_BYTES='512 ki'", "524288"},
-		{"KAFKA_TOPIC_CONFIG=retention.ms=1000, cleanup.policy=compact, delete", "[{retention.ms 1000} {cleanup.policy compact,delete}]"},
+		{"KAFKA_TOPIC_CONFIG=retention.ms=1000, cleanup.policy=compact, delete", "retention.ms=1000,cleanup.policy=compact,delete"},
 	} {
 		cfg, _, err := Load(minimalEnv(c.raw))
 		name, _, _ := strings.Cut(strings.TrimPrefix(c.raw, "\ufeff"), "=")

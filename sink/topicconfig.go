@@ -44,6 +44,15 @@ func (c *TopicConfig) UnmarshalText(text []byte) error {
 	return nil
 }
 
+// String returns the form that UnmarshalText parses.
+func (c TopicConfig) String() string {
+	items := make([]string, len(c))
+	for i, s := range c {
+		items[i] = s.Name + "=" + s.Value
+	}
+	return strings.Join(items, ",")
+}
+
 // integerMinimums has the lowest valid value of common integer settings. The broker validates all
 // other settings.
 var integerMinimums = map[string]int64{
