@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -135,7 +136,7 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 	h := r.host
 	pub := delivery.NewKafka(routes, r.sink, h.records, outbox.Program, o.Internal.Trace)
 	src := &sources{outbox: *outbox, slots: o.slots(outbox), routes: routes, producer: r.sink, pub: pub, host: h, member: o.Internal,
-		mode: o.Relay.Mode, retry: o.Replication.RetryInterval, existing: o.Relay.ExistingRows, log: o.Log,
+		mode: o.Relay.Mode, retry: o.Replication.RetryInterval, existing: o.Relay.ExistingRows, log: o.Log, createdAt: time.Now(),
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
 	o.Registry.MustRegister(src.changes)

@@ -26,7 +26,12 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 		return err
 	}
 
-	defer s.paused.Store(nil)
+	defer func() {
+		if s.paused.Load() != nil {
+			s.pausedUntil.Store(new(time.Now()))
+			s.paused.Store(nil)
+		}
+	}()
 
 	var loggedAt time.Time
 	for {

@@ -86,6 +86,7 @@ type Source struct {
 type State struct {
 	Phase        Phase
 	Since        time.Time
+	ActiveUntil  time.Time // when it last left a phase other than stopped and connecting
 	LastMessage  time.Time // when the last message arrived from the server
 	statusSentAt time.Time // when the last status update was sent
 	full         bool      // the in-flight limit is reached, so the stream is not being read
@@ -104,6 +105,9 @@ const (
 	PhaseCopying    Phase = "copying" // rows that the slot does not hold are published from the table
 	PhaseStreaming  Phase = "streaming"
 )
+
+// Active reports whether a session is established.
+func (p Phase) Active() bool { return p != PhaseStopped && p != PhaseConnecting }
 
 // New returns a Source without connecting.
 func New(o Options) *Source {
@@ -173,6 +177,9 @@ func (src *Source) Stats() checkpoint.Stats {
 func (src *Source) setPhase(p Phase) {
 	src.update(func(next *State) {
 		if next.Phase != p {
+			if next.Phase.Active() {
+				next.ActiveUntil = time.Now()
+			}
 			next.Phase = p
 			next.Since = time.Now()
 		}
@@ -192,8 +199,8 @@ func (src *Source) update(change func(*State)) {
 }
 
 // Ready returns nil if the relay is a standby, is publishing from the table, or has recently
-// exchanged messages with the walsender.
-func (src *Source) Ready() error {
+// exchanged messages with the walsender. Without a session, it reports the time since downSince.
+func (src *Source) Ready(downSince time.Time) error {
 	current := src.State()
 	now := time.Now()
 	switch current.Phase {
@@ -208,7 +215,7 @@ func (src *Source) Ready() error {
 		}
 		return nil
 	}
-	return fmt.Errorf("not streaming: %s for %v", current.Phase, now.Sub(current.Since).Round(time.Second))
+	return fmt.Errorf("not streaming: %s for %v", current.Phase, now.Sub(downSince).Round(time.Second))
 }
 
 // Oldest returns the oldest unacknowledged row of the current or last session, if any.

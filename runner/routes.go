@@ -64,7 +64,8 @@ func (p *Process) reporter(of config.Pipeline, current func() relay.Status) func
 		s := fixed
 		s.Status = current()
 		s.ProcessInfo = p.info()
-		s.Classify(time.Now())
+		s.Now = s.Clock() // a pipeline that has not started has no relay to set it
+		s.Classify(s.Now)
 		return s
 	}
 }

@@ -2,6 +2,7 @@ package deadletter
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -58,4 +59,32 @@ func (st Store) Find(ctx context.Context, conn *pgx.Conn, info table.Info, event
 	}
 
 	return r, nil
+}
+
+// Poison identifies an event that cannot be published.
+type Poison struct {
+	EventID string
+	Topic   string // empty if the row could not be routed
+}
+
+// FirstPoison returns the oldest open poison row, or zero if there is none or the table is unusable.
+func (st Store) FirstPoison(ctx context.Context, conn *pgx.Conn, info table.Info) (first Poison, err error) {
+	var schema Schema
+	why, err := st.readColumns(ctx, conn, info, &schema)
+	if why != "" || errors.As(err, new(*postgres.FatalError)) { // a session reports that
+		return first, nil
+	}
+	if err != nil {
+		return first, err
+	}
+
+	name := st.outbox.Table.DeadLetters()
+	column, _ := schema.eventIDColumn()
+	sql := fmt.Sprintf(`/* walrelay:first-poison */ SELECT left(concat(l.%s), 200), left(concat(letter_topic), 250)
+FROM %s l WHERE letter_done_at IS NULL AND letter_reason = 'poison'%s ORDER BY letter LIMIT 1`, column, name.SQL(), st.andInShard())
+	err = postgres.Query(ctx, conn, sql).Scan(&first.EventID, &first.Topic)
+	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		return first, fmt.Errorf("read the first poison row of %s: %w", name, err)
+	}
+	return first, nil
 }

@@ -17,12 +17,14 @@ const maxUnwatched = 3 * time.Minute
 // backlog can look as old as that backlog.
 //
 // If a row was committed while nobody took samples, as before a restart, its created_at is the only
-// record of its age. The clock believes it only of a row that is known to be waiting, so that the
-// lag of a healthy relay never depends on it.
+// record of its age. The clock believes it only of a row that is known to be waiting, or if it lies
+// within a gap between two samples, so that the lag of a healthy relay never depends on it.
 type backlogClock struct {
 	head   table.Head
 	readAt time.Time // of head; zero before the first sample
 	xids   queueClock
+
+	interrupted bool // a sample has failed since readAt
 
 	unwatched struct {
 		before     uint64    // transactions before this one may have committed unobserved
@@ -32,7 +34,9 @@ type backlogClock struct {
 }
 
 // watched reports whether a sample at this time would follow the previous one without a gap.
-func (c *backlogClock) watched(at time.Time) bool { return at.Sub(c.readAt) <= maxUnwatched }
+func (c *backlogClock) watched(at time.Time) bool {
+	return !c.interrupted && at.Sub(c.readAt) <= maxUnwatched
+}
 
 // observe records a sample. It needs checkpoint only after a gap.
 func (c *backlogClock) observe(at time.Time, head table.Head, checkpoint table.ServerCheckpoint) {
@@ -40,7 +44,7 @@ func (c *backlogClock) observe(at time.Time, head table.Head, checkpoint table.S
 	// them from looking like one backlog.
 	remains := func(xid uint64) bool { _, found := slices.BinarySearch(head.XIDs, xid); return found }
 	if head.Rows == 0 || !c.head.More && !slices.ContainsFunc(c.head.XIDs, remains) {
-		*c = backlogClock{readAt: c.readAt}
+		*c = backlogClock{readAt: c.readAt, interrupted: c.interrupted}
 	}
 
 	if head.Rows > 0 {
@@ -56,6 +60,7 @@ func (c *backlogClock) observe(at time.Time, head table.Head, checkpoint table.S
 
 	c.head = head
 	c.readAt = at
+	c.interrupted = false
 }
 
 // bounds returns how long the oldest row is known to have waited, and an estimate that is at least as long.
@@ -84,14 +89,21 @@ func (c *backlogClock) bounds(now time.Time) (known, estimate time.Duration) {
 	return known, max(known, estimate)
 }
 
-// age returns the lag. It is an estimate only for a row that is known to have waited for at least proof.
+// createdInGap reports whether the created_at of the oldest row agrees with the samples around the gap.
+// The transaction may have begun shortly before the earlier one.
+func (c *backlogClock) createdInGap() bool {
+	since := c.unwatched.since
+	return !since.IsZero() && c.head.Claimed > 0 && c.head.Claimed-sampleInterval <= c.readAt.Sub(since)
+}
+
+// age returns the lag. It is an estimate only for a row that is known to have waited for at least proof, or was created in a gap.
 // dated is false if the row was committed unobserved, and nothing shows yet that it is either old or recent.
 func (c *backlogClock) age(now time.Time, proof time.Duration) (lag time.Duration, dated bool) {
 	known, estimate := c.bounds(now)
 	switch {
 	case c.head.Rows == 0, c.head.XIDs[0] >= c.unwatched.before:
 		return known, true
-	case known >= proof:
+	case known >= proof, c.createdInGap():
 		return estimate, estimate > 0 || c.head.Claimed > 0
 	}
 	return known, c.head.Claimed > 0 && estimate < proof

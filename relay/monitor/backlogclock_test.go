@@ -69,3 +69,28 @@ func TestBacklogClock(t *testing.T) {
 		}
 	}
 }
+
+// Rows that were committed while samples failed have waited since then, however short the outage was.
+func TestLagAfterFailedSamples(t *testing.T) {
+	for claimed, want := range map[time.Duration]time.Duration{
+		35 * time.Second: 35 * time.Second,
+		24 * time.Hour:   -1, // backdated, so the lag is unknown
+		0:                -1, // the table has no created_at
+	} {
+		start := time.Now()
+		end := start.Add(40 * time.Second)
+
+		var clock backlogClock
+		clock.observe(start, table.Head{}, table.ServerCheckpoint{})
+		clock.interrupted = true
+		clock.observe(end, table.Head{Rows: 195, XIDs: []uint64{5, 6}, NextXID: 7, Claimed: claimed}, table.ServerCheckpoint{})
+
+		got, dated := clock.age(end, stallGrace)
+		if !dated {
+			got = -1
+		}
+		if got != want || !clock.watched(end) {
+			t.Errorf("with an age of %v by created_at, the lag is %v, want %v; watched: %v", claimed, got, want, clock.watched(end))
+		}
+	}
+}

@@ -29,6 +29,7 @@ const NoLeader = "No relay is active: nothing is published"
 func (m *Monitor) Status() Status {
 	snap := m.snapshot()
 	s := Status{
+		Now: time.Now(), DownSince: snap.DownSince,
 		Mode: snap.Mode, Why: snap.ModeReason, Phase: snap.Phase, Since: snap.Progress.Since, Ready: true,
 		InFlight: snap.Progress.Counts.InFlight, InFlightBytes: snap.Progress.Counts.Bytes, Unsettled: snap.Progress.Counts.Unsettled,
 		Poll: snap.Poll, LastMessage: snap.LastMessage, Last: m.lastFailure(snap),
@@ -53,6 +54,9 @@ func (m *Monitor) Status() Status {
 	if err := m.ready(snap); err != nil {
 		s.Ready = false
 		s.Reason = err.Error()
+	}
+	if s.Last != nil {
+		s.Last.Over = m.hasRecovered(snap, s.Last.At)
 	}
 
 	if snap.KafkaErr != nil {
@@ -210,7 +214,7 @@ func (s *sample) toDo() []ToDo {
 		if blocked > 0 {
 			text += fmt.Sprintf(", blocking %d more", blocked)
 		}
-		all = append(all, ToDo{text, "walrelay dead-letter list"})
+		all = append(all, ToDo{text + s.firstPoisonText(poison), "walrelay dead-letter list"})
 	}
 
 	if rows[string(settle.Paused)] > 0 && len(s.Paused.Topics) == 0 {
@@ -223,11 +227,35 @@ func (s *sample) toDo() []ToDo {
 	}
 
 	if s.Slot != nil && s.Slot.OverLimit != "" {
-		all = append(all, ToDo{"The database's disk is at risk: " + s.Slot.OverLimit,
-			"walrelay doctor  # shows whether the relay or an open transaction retains the WAL"})
+		all = append(all, s.diskToDo())
 	}
 
 	return all
+}
+
+func (s *sample) diskToDo() ToDo {
+	text := "The database's disk is at risk: " + s.Slot.OverLimit
+	if !s.Paused.Since.IsZero() {
+		return ToDo{text + ". The slot does not advance while the relay is paused", "walrelay resume"}
+	}
+	return ToDo{text, "walrelay doctor  # shows whether the relay or an open transaction retains the WAL"}
+}
+
+// firstPoisonText returns a clause that identifies the first of so many poison rows, or "".
+func (s *sample) firstPoisonText(rows int64) string {
+	first := s.FirstPoison
+	if first.EventID == "" {
+		return ""
+	}
+
+	text := "event " + first.EventID
+	if first.Topic != "" {
+		text += " for topic " + first.Topic
+	}
+	if rows == 1 {
+		return ": " + text
+	}
+	return "; the first is " + text
 }
 
 // lacksLeader is false if the shard count differs, because relays with the stored count hold other locks.
@@ -322,9 +350,25 @@ func (m *Monitor) lastFailure(snap Snapshot) *Failure {
 		return nil
 	}
 
-	f := &Failure{rejection.Reason, rejection.Text, rejection.At}
+	f := &Failure{Reason: rejection.Reason, Text: rejection.Text, At: rejection.At, Server: Kafka}
+	if rejection.Reason == "schema_registry" {
+		f.Server = schemaRegistry
+	}
 	if rejection.Topic != "" {
 		f.Text = "topic " + rejection.Topic + ": " + f.Text
 	}
 	return f
+}
+
+// hasRecovered reports whether the relay works again after an error at the given time. A new session alone does
+// not show that, because it may fail in the same way.
+func (m *Monitor) hasRecovered(snap Snapshot, failedAt time.Time) bool {
+	disconnected := snap.DownSince != nil || snap.SourceErr != nil || snap.KafkaErr != nil
+	delayed := snap.oldestRecord() >= lateAfter || len(snap.UnavailableTopics) > 0 || len(snap.Delays) > 0
+	if disconnected || delayed {
+		return false
+	}
+
+	quiet := min(time.Since(failedAt), time.Since(snap.Progress.Since))
+	return quiet >= sampleInterval || m.stall.lastAcked().After(failedAt)
 }

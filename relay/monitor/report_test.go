@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"errors"
 	"log/slog"
 	"strings"
 	"testing"
@@ -59,5 +60,26 @@ func TestUnreadSlotIsNotDroppedUnconditionally(t *testing.T) {
 	got = unreadSlotToDo("walrelay", true)
 	if strings.Contains(got.Text+got.Command, "drop") {
 		t.Errorf("the advice for the only copy of events is %q", got)
+	}
+}
+
+func TestErrorIsOverOnlyAfterARecovery(t *testing.T) {
+	now := time.Now()
+	earlier := now.Add(-time.Minute)
+	for name, c := range map[string]struct {
+		snap Snapshot
+		over bool
+	}{
+		"recovered":         {Snapshot{}, true},
+		"new session":       {Snapshot{Progress: Progress{Since: now.Add(time.Hour)}}, false},
+		"no session":        {Snapshot{DownSince: &earlier}, false},
+		"still unreachable": {Snapshot{KafkaErr: errors.New("connection refused")}, false},
+		"records wait":      {Snapshot{OldestInFlight: time.Minute}, false},
+	} {
+		c.snap.LastRejection = sink.Refusal{Reason: sink.Unreachable, Text: "connection refused", At: earlier}
+		m := New(Target{Slot: &slot.Manager{Names: slot.NewNames("walrelay", "walrelay")}}, &constantRelay{c.snap}, slog.New(slog.DiscardHandler))
+		if last := m.Status().Last; last.Over != c.over || last.Server != Kafka {
+			t.Errorf("%s: %+v", name, last)
+		}
 	}
 }

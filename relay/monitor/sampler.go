@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -10,6 +11,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
@@ -92,12 +94,13 @@ type sample struct {
 	Paused      state.Pause
 	Sharding    shardingSample
 	DeadLetters []DeadLetterCount
-	Slot        *SlotState    // nil if the outbox has no slot
-	SlotLag     *slotLag      // nil if no event can be waiting in the slot
-	RowLock     *slot.RowLock // nil unless Snapshot.LockedRow has lasted
-	WALOnly     bool          // events can wait without a pending row
-	LeavingKeep bool          // the stored setting is still keep, so published rows can look pending
-	Gap         state.Gap     // the last range of undelivered WAL in walrelay_state; zero if none
+	FirstPoison deadletter.Poison // zero if there is none
+	Slot        *SlotState        // nil if the outbox has no slot
+	SlotLag     *slotLag          // nil if no event can be waiting in the slot
+	RowLock     *slot.RowLock     // nil unless Snapshot.LockedRow has lasted
+	WALOnly     bool              // events can wait without a pending row
+	LeavingKeep bool              // the stored setting is still keep, so published rows can look pending
+	Gap         state.Gap         // the last range of undelivered WAL in walrelay_state; zero if none
 
 	ExcludingFilter string // the publication's row filter, if it matches none of the new rows
 
@@ -121,6 +124,9 @@ func (smp *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, be
 		s, err = smp.read(ctx)
 		return err
 	})
+	if err != nil || s.Failed[backlogAge] != nil {
+		smp.backlog.interrupted = true
+	}
 	if err != nil || s.Failed[backlogAge] != nil || s.Failed[storedState] != nil || s.Failed[deadLetterCounts] != nil { // a table may have changed
 		smp.inspectedAt = time.Time{}
 	}
@@ -249,6 +255,7 @@ func (smp *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (er
 	s.HasLeader = snap.Progress.Leader
 	s.Paused = smp.last.Paused
 	s.DeadLetters = smp.last.DeadLetters
+	s.FirstPoison = smp.last.FirstPoison
 
 	if snap.Progress.Leader && key == smp.stateKey && smp.last.Sharding.toDo == nil && s.At.Sub(smp.stateAt) < refreshInterval {
 		return nil
@@ -268,11 +275,7 @@ func (smp *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (er
 	}
 
 	if smp.readable.deadLetters {
-		groups, err := deadletter.For(&smp.outbox).CountByReason(ctx, smp.conn, maxDeadLetterGroups)
-		if err == nil {
-			s.DeadLetters = groups
-		}
-		if err := smp.tolerate(s, deadLetterCounts, err); err != nil {
+		if err := smp.tolerate(s, deadLetterCounts, smp.readDeadLetters(ctx, s)); err != nil {
 			return err
 		}
 	}
@@ -284,6 +287,22 @@ func (smp *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (er
 	}
 
 	return nil
+}
+
+// readDeadLetters counts the dead letters, and identifies the first poison row.
+func (smp *sampler) readDeadLetters(ctx context.Context, s *sample) error {
+	store := deadletter.For(&smp.outbox)
+	groups, err := store.CountByReason(ctx, smp.conn, maxDeadLetterGroups)
+	if err != nil {
+		return err
+	}
+
+	s.DeadLetters = groups
+	s.FirstPoison = deadletter.Poison{}
+	if slices.ContainsFunc(groups, func(g DeadLetterCount) bool { return g.Reason == string(settle.Poison) }) {
+		s.FirstPoison, err = store.FirstPoison(ctx, smp.conn, smp.server)
+	}
+	return err
 }
 
 // readStateTable reads walrelay_state. If it fails, the remaining fields of s keep their values.

@@ -45,6 +45,7 @@ type Snapshot struct {
 	Phase       string
 	Standby     bool
 	PausedSince *time.Time // nil unless the whole relay is paused
+	DownSince   *time.Time // see Status.DownSince
 	LastMessage time.Time  // when the last message from PostgreSQL arrived
 	SourceErr   error      // why streaming or polling is not ready, or nil
 

@@ -8,19 +8,21 @@ import (
 
 // Status is the state of a relay, as served by the status page and walrelay status --json.
 type Status struct {
-	Shard         string    `json:"shard,omitempty"` // such as "2/4"; empty without shards
-	Mode          string    `json:"mode"`
-	Why           string    `json:"mode_because"`
-	Phase         string    `json:"phase"`
-	Since         time.Time `json:"since"`
-	Ready         bool      `json:"ready"`
-	Reason        string    `json:"reason,omitempty"`
-	*Slot                   // nil if there is no slot
-	*Poll                   // nil in WAL mode
-	InFlight      int       `json:"in_flight"`
-	InFlightBytes int64     `json:"in_flight_bytes"`
-	Unsettled     int       `json:"unsettled"`
-	LastMessage   time.Time `json:"last_message"`
+	Now           time.Time  `json:"now,omitzero"`    // by the relay's clock; see Clock
+	Shard         string     `json:"shard,omitempty"` // such as "2/4"; empty without shards
+	Mode          string     `json:"mode"`
+	Why           string     `json:"mode_because"`
+	Phase         string     `json:"phase"`
+	Since         time.Time  `json:"since"`                // of the phase, which each attempt to connect starts anew
+	DownSince     *time.Time `json:"down_since,omitempty"` // since when the relay has had no session; nil while it has one
+	Ready         bool       `json:"ready"`
+	Reason        string     `json:"reason,omitempty"`
+	*Slot                    // nil if there is no slot
+	*Poll                    // nil in WAL mode
+	InFlight      int        `json:"in_flight"`
+	InFlightBytes int64      `json:"in_flight_bytes"`
+	Unsettled     int        `json:"unsettled"`
+	LastMessage   time.Time  `json:"last_message"`
 
 	Flow
 	Backlog
@@ -28,6 +30,15 @@ type Status struct {
 	Last    *Failure `json:"last_error"`
 	Gap     *Gap     `json:"last_gap,omitempty"`
 	History History  `json:"history"`
+}
+
+// Clock returns the time from which to measure the age of the other times. It is the reader's own time
+// only if the status comes from PostgreSQL or from an older relay.
+func (s *Status) Clock() time.Time {
+	if s.Now.IsZero() {
+		return time.Now()
+	}
+	return s.Now
 }
 
 // Slot is the state of the replication slot.
@@ -85,6 +96,26 @@ type Failure struct {
 	Reason string    `json:"reason"`
 	Text   string    `json:"text"`
 	At     time.Time `json:"at"`
+	Server string    `json:"server,omitempty"` // empty if the error is the relay's own
+	Over   bool      `json:"over"`             // the relay has recovered
+}
+
+// The values of Failure.Server.
+const (
+	PostgreSQL     = "PostgreSQL"
+	Kafka          = "Kafka"
+	schemaRegistry = "the schema registry"
+)
+
+// Describe returns the text after when, the server, and whether the error is over.
+func (f *Failure) Describe(when string) string {
+	if f.Server != "" {
+		when += ", from " + f.Server
+	}
+	if f.Over {
+		when += ", now over"
+	}
+	return when + ": " + f.Text
 }
 
 // ToDo is a condition that needs an operator, with the command that resolves it.

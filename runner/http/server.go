@@ -12,6 +12,7 @@ import (
 	"net"
 	nethttp "net/http"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -32,8 +33,16 @@ const (
 	maxHeaderBytes  = 16 << 10
 )
 
-//go:embed status.html
-var statusPage []byte
+var (
+	//go:embed status.html
+	statusHTML string
+
+	//go:embed status.js
+	statusScript string
+
+	// statusPage has its script inline, so that a reverse proxy needs no further route.
+	statusPage = []byte(strings.Replace(statusHTML, "{script}", statusScript, 1))
+)
 
 // Options supply the endpoints' data. The functions are called concurrently, once per request, and
 // must not block.

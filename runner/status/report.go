@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
 
 	"walrelay/config"
 	"walrelay/postgres"
@@ -53,11 +54,12 @@ func (s Report) Body() any {
 	}
 
 	return struct {
-		Ready bool `json:"ready"`
+		Now   time.Time `json:"now"`
+		Ready bool      `json:"ready"`
 		ProcessInfo
 		Summary   *Summary `json:"summary"`
 		Pipelines []Report `json:"pipelines"`
-	}{s.Ready, s.ProcessInfo, s.Summary, s.Pipelines}
+	}{s.Now, s.Ready, s.ProcessInfo, s.Summary, s.Pipelines}
 }
 
 // Name identifies a relay in an overview.

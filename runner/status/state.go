@@ -49,7 +49,7 @@ func (s *Report) Classify(now time.Time) {
 
 	recentError := s.Last != nil && now.Sub(s.Last.At) < errorNotice
 	if recentError && !unready {
-		problems = append(problems, s.Last.Text)
+		problems = append(problems, s.Last.Describe("Error at "+s.Last.At.UTC().Format(time.RFC3339)))
 	}
 
 	elsewhere := s.HasLeader != nil && *s.HasLeader && (s.Phase == "standby" || s.Phase == "")

@@ -37,7 +37,7 @@ type StateCount struct {
 
 // NewOverview combines the reports of several relays, without their history and settings. It modifies reports.
 func NewOverview(info ProcessInfo, reports []Report, v View, now time.Time) Report {
-	all := Report{Status: relay.Status{Ready: true}, ProcessInfo: info, Summary: &Summary{States: []StateCount{}}}
+	all := Report{Status: relay.Status{Now: now, Ready: true}, ProcessInfo: info, Summary: &Summary{States: []StateCount{}}}
 	filter := strings.ToLower(strings.TrimSpace(v.Filter))
 	var listed []*Report
 	for i := range reports {

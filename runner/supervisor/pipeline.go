@@ -195,6 +195,7 @@ func (p *Pipeline) Status() (s relay.Status) {
 	if f := p.failure.Load(); f != nil {
 		s.Phase = "failed"
 		s.Since = f.At
+		s.DownSince = nil // each restart has a new relay
 		s.Last = f
 		s.ToDo = slices.DeleteFunc(s.ToDo, func(t monitor.ToDo) bool { return strings.HasPrefix(t.Text, monitor.NoLeader) })
 	}

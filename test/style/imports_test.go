@@ -33,7 +33,7 @@ var (
 	impure = regexp.MustCompile(`^(context|net|net/http|syscall|(os|log|database)(/.*)?|golang.org/x/(sync|sys)/.*|` +
 		`github.com/jackc/pgx/v5(/pgconn|/pgxpool|/stdlib)?|github.com/twmb/franz-go/.*)$`)
 
-	testCode = regexp.MustCompile(`^(testing$|walrelay/test/)`)
+	testCode = regexp.MustCompile(`^(testing$|walrelay/test/|github.com/chromedp/)`)
 )
 
 func layerOf(folder string) int {

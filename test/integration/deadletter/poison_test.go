@@ -26,6 +26,9 @@ func TestPoisonRowIsDeadLettered(t *testing.T) {
 		}
 		r.Stop(t)
 
+		id := f.DB.Text(t, "SELECT event_id::text FROM outbox_dead_letter WHERE letter_reason = 'poison'")
+		fixture.Contains(t, f.Walrelay(t, 0, "status", "--json"), "blocking 2 more: event "+id)
+
 		r = f.Relay(t).Ready(t)
 		commit(t, w, event("a"), event("b"))
 		awaitDeadLetters(t, f, "a poison", "a behind", "a behind", "a behind")

@@ -124,7 +124,7 @@ func (c Client) Status(ctx context.Context, view status.View) (s status.Report, 
 		return s, fmt.Errorf("the server on %s is not a relay: check HTTP_ADDR", c.Addr)
 	}
 	if s.PID == 0 { // an embedded relay serves only relay.Status
-		s.Classify(time.Now())
+		s.Classify(s.Clock())
 	}
 	if cli.IsTable(selected) && s.Pipeline != selected {
 		return s, &WrongRelayError{addr: c.Addr, pipeline: selected}

@@ -49,7 +49,9 @@ func observe(ctx context.Context, fetch func() []Running) []Running {
 
 func (r Running) key() [2]string { return [2]string{r.Pipeline, r.Shard} }
 
-func hasRecentError(s relay.Status) bool { return s.Last != nil && time.Since(s.Last.At) < recentError }
+func hasRecentError(s relay.Status) bool {
+	return s.Last != nil && s.Clock().Sub(s.Last.At) < recentError
+}
 
 // stoppingError returns the error that currently stops a relay, or "". before is its status of a moment ago, or nil.
 func stoppingError(before *relay.Status, now relay.Status) string {

@@ -128,9 +128,9 @@ readiness, use "walrelay healthcheck --ready".`,
 				case asJSON:
 					_ = printer.IndentedJSON(&text, s.Body())
 				case s.Pipelines != nil:
-					printOverview(&text, s, note, printer.Columns(cmd.OutOrStdout()), time.Now())
+					printOverview(&text, s, note, printer.Columns(cmd.OutOrStdout()), s.Clock())
 				default:
-					printReport(&text, s, note, time.Now())
+					printReport(&text, s, note, s.Clock())
 				}
 
 				if watch && !asJSON {

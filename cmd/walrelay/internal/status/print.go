@@ -42,7 +42,12 @@ func printReport(w io.Writer, s status.Report, note string, now time.Time) {
 			why = "another relay is the leader"
 		}
 
-		out.Line("mode", "%s for %s: %s", activity, status.DurationText(now.Sub(s.Since)), why)
+		since := s.Since
+		if s.DownSince != nil {
+			since = *s.DownSince
+		}
+
+		out.Line("mode", "%s for %s: %s", activity, status.DurationText(now.Sub(since)), why)
 		out.Line("rate", "%s, %s published since startup", rate(s.Rate), numbers.Sprint(s.Published))
 
 		for i, l := range s.Latency {
@@ -85,6 +90,10 @@ func printReport(w io.Writer, s status.Report, note string, now time.Time) {
 		out.Line("backlog", "%s, the oldest for %s", countGrouped(*s.Pending, "row"), status.DurationText(time.Duration(*s.Oldest*float64(time.Second))))
 	}
 
+	if s.Pending != nil && s.Counted != nil && s.DownSince != nil && s.Counted.Before(*s.DownSince) {
+		out.Line("", "(counted %s ago, before the outage)", status.DurationText(now.Sub(*s.Counted)))
+	}
+
 	if s.Slot != nil {
 		out.Line("slot", "%s", slotText(s))
 	}
@@ -94,7 +103,7 @@ func printReport(w io.Writer, s status.Report, note string, now time.Time) {
 	}
 
 	if s.Last != nil {
-		out.Line("error", "%s ago: %s", status.DurationText(now.Sub(s.Last.At)), s.Last.Text)
+		out.Line("error", "%s", s.Last.Describe(status.DurationText(now.Sub(s.Last.At))+" ago"))
 	}
 
 	for _, t := range s.ToDo {

@@ -103,3 +103,20 @@ func TestStatusDoesNotWrapACommand(t *testing.T) {
 		t.Errorf("want the command and its comment on one line each, got:\n%s", &out)
 	}
 }
+
+func TestStatusShowsTheWholeOutageByTheRelaysClock(t *testing.T) {
+	s := report("")
+	s.Now = noon.Add(40 * time.Second)
+	s.Phase = "stopped"
+	s.Since = noon.Add(34 * time.Second)
+	s.DownSince = new(noon.Add(5 * time.Second))
+	s.Last = &monitor.Failure{Text: "connection refused", At: s.Since, Server: monitor.PostgreSQL}
+
+	var b strings.Builder
+	printReport(&b, s, "", s.Clock())
+	for _, want := range []string{"stopped for 35s", "counted 40s ago, before the outage", "6s ago, from PostgreSQL: connection refused"} {
+		if !strings.Contains(b.String(), want) {
+			t.Errorf("no %q in\n%s", want, &b)
+		}
+	}
+}
