@@ -15,6 +15,7 @@ import (
 	"github.com/caarlos0/env/v11"
 
 	"walrelay/internal/plain"
+	"walrelay/internal/rowstatus"
 	"walrelay/internal/size"
 	"walrelay/outbox"
 	"walrelay/polling"
@@ -216,6 +217,13 @@ func validate(cfg *Config) Problems {
 	}
 	if err := cfg.Kafka.Schemas.CheckFormat(cfg.Router.Format); err != nil {
 		problems = append(problems, err)
+	}
+
+	if _, err := rowstatus.Parse(cfg.Outbox.Pending); err != nil {
+		problems = append(problems, fmt.Errorf("OUTBOX_PENDING: %w", err))
+	}
+	if _, err := rowstatus.Parse(cfg.Outbox.Published); err != nil {
+		problems = append(problems, fmt.Errorf("OUTBOX_PUBLISHED: %w", err))
 	}
 
 	problems = append(problems, cfg.Relay.CheckMessages(cfg.Replication.MessagePrefix)...)

@@ -16,3 +16,14 @@ func TestCommentsAndWildcards(t *testing.T) {
 		t.Errorf("warnings %q, error %v", warnings, err)
 	}
 }
+
+func TestSQLSpellingInStatusSettings(t *testing.T) {
+	for _, name := range []string{"OUTBOX_PENDING", "OUTBOX_PUBLISHED"} {
+		if _, _, err := Load(minimalEnv(name + "=status='NEW'")); err == nil || !strings.Contains(err.Error(), name+": status='NEW' is spelled as in SQL") {
+			t.Errorf("%s: got %v", name, err)
+		}
+		if _, _, err := Load(minimalEnv(name + `=status="'NEW'"`)); err != nil {
+			t.Error(err)
+		}
+	}
+}

@@ -14,7 +14,7 @@ type Config struct {
 	Columns Columns `envPrefix:"OUTBOX_COLUMN_"`
 
 	Pending   string `env:"OUTBOX_PENDING" doc:"Predicate for pending rows, as comma-separated column=value pairs; the default is published_at IS NULL. Different columns are ANDed, repeated columns are ORed, and a bare name means IS NULL. Example: status=NEW,status=RETRY."`
-	Published string `env:"OUTBOX_PUBLISHED" doc:"Values to write, in addition to published_at, after Kafka acknowledges a row, as comma-separated column=value pairs."`
+	Published string `env:"OUTBOX_PUBLISHED" doc:"Values to write, in addition to published_at, after Kafka acknowledges a row, as comma-separated column=value pairs. now() is the time of the mark."`
 }
 
 // Columns are the names of the table's columns. The optional ones may be missing from the table.

@@ -15,7 +15,8 @@ type Column struct {
 }
 
 // Parse reads comma-separated column=value pairs. A column without a value is NULL, and a repeated
-// column accepts any of its values. A value may be double-quoted, with inner quotes doubled.
+// column accepts any of its values. A value may be double-quoted, with inner quotes doubled. It must be
+// if it resembles SQL.
 func Parse(text string) (columns []Column, err error) {
 	for _, part := range split(text) {
 		name, value, _ := strings.Cut(part, "=")
@@ -27,7 +28,7 @@ func Parse(text string) (columns []Column, err error) {
 			if part == "" {
 				continue
 			}
-			return nil, fmt.Errorf("%q names no column", part)
+			return nil, fmt.Errorf("%q names no column: write column=value, separated by commas; a column without a value means NULL", part)
 		}
 
 		var v *string
@@ -39,6 +40,9 @@ func Parse(text string) (columns []Column, err error) {
 			value = strings.ReplaceAll(quoted, `""`, `"`)
 			v = &value
 		} else if value != "" {
+			if err := checkSpelling(name, value); err != nil {
+				return nil, err
+			}
 			v = &value
 		}
 

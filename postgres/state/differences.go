@@ -8,6 +8,7 @@ import (
 
 	"walrelay/decoder"
 	"walrelay/internal/plain"
+	"walrelay/internal/rowstatus"
 	"walrelay/postgres/table"
 )
 
@@ -48,7 +49,7 @@ func (t Table) Compare(last Settings, info table.Info, cluster string) (d Differ
 
 	if pending := SelectionOf(t.outbox, info).Pending; t.outbox.Pending == "" && last.Pending == last.MarkColumn {
 		compareKnown("OUTBOX_COLUMN_PUBLISHED_AT", pending, last.Pending)
-	} else {
+	} else if !rowstatus.Equal(pending, last.Pending) {
 		compareKnown("OUTBOX_PENDING", pending, last.Pending)
 	}
 	if stored == (table.Routing{}) {

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/rowstatus"
 	"walrelay/postgres"
 	"walrelay/postgres/table"
 )
@@ -68,6 +69,11 @@ func SelectionOf(o *table.Outbox, info table.Info) (s Selection) {
 	return s
 }
 
+// Equal reports whether two selections differ at most in their spelling.
+func (s Selection) Equal(other Selection) bool {
+	return s.MarkColumn == other.MarkColumn && rowstatus.Equal(s.Pending, other.Pending)
+}
+
 // CheckOwnMarks refuses settings that make rows pending which a relay has marked in the column that walrelay migrate mark
 // has added. With the last leader's Selection, such a row is one that an operator has reset to send it again.
 // It checks nothing with RELAY_AFTER_PUBLISH=keep.
@@ -84,7 +90,7 @@ func (t Table) CheckOwnMarks(ctx context.Context, conn *pgx.Conn, info table.Inf
 	if err != nil && !postgres.IsUnreadable(err) && !postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) { // invalid JSON, which the next leader replaces
 		return err
 	}
-	if last.Pending != "" && last.Selection == SelectionOf(t.outbox, info) {
+	if last.Pending != "" && last.Selection.Equal(SelectionOf(t.outbox, info)) {
 		return nil
 	}
 

@@ -64,7 +64,8 @@ func (o *Outbox) indexedOrderSQL(ctx context.Context, conn *pgx.Conn, info Info)
 
 // HasPublishedRows reports whether any row is marked as published. If none is, it reads the whole table.
 func (o *Outbox) HasPublishedRows(ctx context.Context, conn *pgx.Conn, info Info) (found bool, err error) {
-	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE (%s) IS NOT TRUE)", o.Table.SQL(), info.Model.PendingSQL(""))).Scan(&found)
+	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE (%s) IS NOT TRUE AND %s)",
+		o.Table.SQL(), info.Model.PendingSQL(""), info.Model.OwnSQL(""))).Scan(&found)
 	if err != nil {
 		return false, fmt.Errorf("look for published rows: %w", err)
 	}

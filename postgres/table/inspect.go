@@ -49,6 +49,8 @@ type Info struct {
 	// DeadLetterNameTaken is true if a table of the service has the name of the dead-letter table.
 	DeadLetterNameTaken bool
 
+	hasRowChecks bool // a CHECK constraint reads several columns
+
 	problems []error // mismatches between the settings and the table
 
 	added    []string // columns that the dead-letter table lacks, and that therefore cannot identify a row
@@ -238,7 +240,8 @@ SELECT current_setting('server_version_num')::int, current_database()::text, pg_
        `+ChildSQL("t.oid")+`,
        ARRAY(SELECT a.attname::text FROM pg_description d JOIN pg_attribute a ON a.attrelid = d.objoid AND a.attnum = d.objsubid
              WHERE d.objoid = t.oid AND d.classoid = 'pg_class'::regclass AND d.description = '`+MarkComment+`' ORDER BY a.attnum),
-       u.others, u.indexes
+       u.others, u.indexes,
+       EXISTS (SELECT 1 FROM pg_constraint k WHERE k.conrelid = ANY (`+TreeSQL("t.oid")+`) AND k.contype = 'c' AND cardinality(k.conkey) > 1)
 FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
                                WHERE n.nspname = $1 AND c.relname = $2 AND c.relkind IN ('r', 'p', 'v', 'm', 'f')) t ON true,
      LATERAL (`+uniqueKeysSQL+`) u (others, indexes)`,
@@ -246,7 +249,7 @@ FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON
 		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, commands, o.Columns.CreatedAt).
 		Scan(&info.Version, &info.Database, &info.Standby, &info.WALLevel, &info.ServerStart, &info.TableOID, &info.Kind, &info.logged,
 			&info.can.use, &info.can.read, &info.can.mark, &info.can.lock, &info.can.delete, &info.indexed, &info.hidden, &info.RowSecurity, &info.child, &info.ownMarks,
-			&info.unique.others, &info.unique.indexes)
+			&info.unique.others, &info.unique.indexes, &info.hasRowChecks)
 
 	switch {
 	case err != nil:

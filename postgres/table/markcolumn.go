@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/plain"
+	"walrelay/internal/rowstatus"
 	"walrelay/postgres"
 )
 
@@ -114,6 +115,7 @@ func (o *Outbox) CheckLostCondition(ctx context.Context, conn *pgx.Conn, info In
 		return nil
 	}
 
+	previous = rowstatus.Respell(previous)
 	earlier := Outbox{Table: o.Table, Columns: o.Columns, Pending: previous, ReadOnly: true}
 	then := info
 	then.Model = Model{}

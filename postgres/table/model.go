@@ -29,6 +29,8 @@ type Model struct {
 	numbered    bool   // the table has the OrderColumn
 	publishedAt string // name of the published_at column; empty if there is none
 	pending     []rowstatus.Column
+	published   []rowstatus.Column
+	markTimes   []string              // columns that get the time of the mark
 	marks       []string              // SQL assignments that mark a row
 	types       map[string]columnType // by column name; nil if all that statements compare are built in
 }
@@ -100,17 +102,14 @@ func (info Info) MarkSQL() string { return strings.Join(info.Model.marks, ", ") 
 func parseStates(variable, text string) ([]rowstatus.Column, error) {
 	columns, err := rowstatus.Parse(text)
 	if err != nil {
-		return nil, &postgres.FatalError{
-			Reason: variable + ": " + err.Error(),
-			Remedy: "write column=value, separated by commas; a column without a value means NULL",
-		}
+		return nil, &postgres.FatalError{Reason: variable + ": " + err.Error()}
 	}
 	return columns, nil
 }
 
-// StatusColumns returns the columns in a value of OUTBOX_PENDING or OUTBOX_PUBLISHED.
+// StatusColumns returns the columns in a value of OUTBOX_PENDING or OUTBOX_PUBLISHED, which may be a stored one.
 func StatusColumns(setting string) (names []string) {
-	states, _ := parseStates("", setting) // checkStatusSettings reports errors
+	states, _ := rowstatus.Parse(rowstatus.Respell(setting)) // checkStatusSettings reports errors
 	for _, s := range states {
 		names = append(names, s.Name)
 	}
@@ -155,7 +154,12 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 	}
 
 	m.pending, _ = parseStates("OUTBOX_PENDING", o.Pending)
-	published, _ := parseStates("OUTBOX_PUBLISHED", o.Published)
+	m.published, _ = parseStates("OUTBOX_PUBLISHED", o.Published)
+	if err := o.readMarks(ctx, conn, info); err != nil {
+		return nil, err
+	}
+
+	problems = slices.Concat(info.checkTimeValues("OUTBOX_PENDING", o.Pending, m.pending), info.checkTimeValues("OUTBOX_PUBLISHED", o.Published, m.published))
 
 	if slices.Contains(o.ExtraColumns, outbox.WithDefinitions) {
 		m.DecoderOptions.Definitions, err = catalog.Columns(ctx, conn, info.TableOID)
@@ -177,18 +181,6 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 	if len(problems) > 0 {
 		return problems, nil
 	}
-	if info.HasPublishedAt {
-		m.publishedAt = o.Columns.PublishedAt
-		m.marks = []string{postgres.Ident(o.Columns.PublishedAt) + " = now()"}
-	}
-
-	for _, s := range published {
-		value := "NULL"
-		if s.Values[0] != nil {
-			value = postgres.Literal(*s.Values[0])
-		}
-		m.marks = append(m.marks, postgres.Ident(s.Name)+" = "+value)
-	}
 
 	id := info.Column(o.Columns.ID)
 	event := info.Column(o.Columns.EventID)
@@ -205,7 +197,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 	m.numbered = info.Column(OrderColumn).TypeOID == pgtype.Int8OID && id.Name != OrderColumn
 	m.Order = m.orderBy("l." + postgres.Ident(o.Columns.ID))
 
-	if compact && len(m.pending)+len(published) == 0 {
+	if compact && len(m.pending)+len(m.published) == 0 {
 		m.Keys = settle.Keys{ID: settle.Key{Name: o.Columns.ID, Type: "bigint"}, SecondaryKey: settle.Key{Name: o.Columns.EventID, Type: "uuid"}}
 		return nil, nil
 	}
@@ -242,7 +234,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 		m.Order = m.orderBy(insertionOrder(created.Name, types[created.Name])...)
 	}
 
-	return o.readStates(ctx, conn, info, published, types)
+	return o.readStates(ctx, conn, info, types)
 }
 
 func (m Model) key(column string) settle.Key {
@@ -285,8 +277,7 @@ func (o *Outbox) readTypes(ctx context.Context, conn *pgx.Conn, table uint32) (m
 
 // readStates validates the status values and has PostgreSQL convert each to the text format of its
 // column's type, so that the decoder can compare it with streamed values byte for byte.
-func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, published []rowstatus.Column,
-	types map[string]columnType) (problems []error, err error) {
+func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, types map[string]columnType) (problems []error, err error) {
 	var failed error
 	canonical := func(variable, column string, value *string) ([]byte, bool) {
 		t, exists := types[column]
@@ -325,12 +316,14 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, pub
 	}
 
 	after := map[string][]byte{} // column values of a marked row
-	if info.HasPublishedAt {
-		after[o.Columns.PublishedAt] = []byte("a time")
+	for _, column := range info.Model.markTimes {
+		after[column] = []byte("a time")
 	}
 
-	for _, s := range published {
-		after[s.Name], _ = canonical("OUTBOX_PUBLISHED", s.Name, s.Values[0])
+	for _, s := range info.Model.published {
+		if !slices.Contains(info.Model.markTimes, s.Name) {
+			after[s.Name], _ = canonical("OUTBOX_PUBLISHED", s.Name, s.Values[0])
+		}
 	}
 
 	endsPending := len(info.Model.pending) == 0 && info.HasPublishedAt

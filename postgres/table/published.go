@@ -1,29 +1,43 @@
 package table
 
 import (
-	"context"
+	"cmp"
+	"slices"
+	"strings"
 
-	"github.com/jackc/pgx/v5"
+	"walrelay/internal/rowstatus"
+	"walrelay/postgres"
 )
 
-// PublishedState returns the SQL condition that a row alias has the values of OUTBOX_PUBLISHED, or "" if
-// that is not set.
-func (o *Outbox) PublishedState(ctx context.Context, conn *pgx.Conn, row string) (string, error) {
-	if o.Published == "" {
-		return "", nil
+// OwnSQL returns the SQL condition that a row belongs to this relay, whether or not it is published. It consists of the
+// conditions of OUTBOX_PENDING that a mark does not change, such as destination=kafka. row is an optional table alias.
+func (m Model) OwnSQL(row string) string {
+	var all []string
+	for _, s := range m.pending {
+		if s.Name != m.publishedAt && !hasStatusColumn(m.published, s.Name) {
+			all = append(all, m.inStatusSQL(s, row))
+		}
 	}
+	return cmp.Or(strings.Join(all, " AND "), "true")
+}
 
-	// OUTBOX_PUBLISHED has the syntax of OUTBOX_PENDING, so inspecting the table with it as the
-	// pending state yields a correctly typed condition.
-	marked := *o
-	marked.Pending = o.Published
-	marked.Published = ""
-	marked.ReadOnly = true
-
-	server, err := marked.Describe(ctx, conn)
-	if err != nil {
-		return "", err
+// PublishedStateSQL returns the SQL condition that a row alias has the values of OUTBOX_PUBLISHED, or "" if none of
+// them identifies a published row. The time of the mark does so only in a column that OUTBOX_PENDING reads.
+func (m Model) PublishedStateSQL(row string) string {
+	var all []string
+	for _, s := range m.published {
+		switch {
+		case !slices.Contains(m.markTimes, s.Name):
+			all = append(all, m.inStatusSQL(s, row))
+		case hasStatusColumn(m.pending, s.Name):
+			column := row + "." + postgres.Ident(s.Name)
+			pending := m.pending[slices.IndexFunc(m.pending, func(p rowstatus.Column) bool { return p.Name == s.Name })]
+			all = append(all, column+" IS NOT NULL AND ("+m.inStatusSQL(pending, row)+") IS NOT TRUE")
+		}
 	}
+	return strings.Join(all, " AND ")
+}
 
-	return "(" + server.Model.PendingSQL(row) + ")", nil
+func hasStatusColumn(columns []rowstatus.Column, name string) bool {
+	return slices.ContainsFunc(columns, func(c rowstatus.Column) bool { return c.Name == name })
 }

@@ -110,7 +110,7 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 	case postgres.IsPermissionDenied(err): // the session reports missing privileges
 		return nil
 	case !postgres.IsRefused(conn, err), stored.Keeps() != current.Keeps() && stored != state.Settings{}, current.Marking != stored.Marking,
-		stored.Pending != "" && current.Selection != stored.Selection:
+		stored.Pending != "" && !current.Selection.Equal(stored.Selection):
 		return err
 	}
 

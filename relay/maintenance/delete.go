@@ -50,7 +50,13 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 	r.recent = at + " >= " + since
 	r.expired = at + " < " + since + o.GuardSQL("AND")
 
-	state, err := o.PublishedState(ctx, conn, "o")
+	if own := server.Model.OwnSQL("o"); own != "true" {
+		r.published += " AND " + own
+		r.recent += " AND " + own
+		r.expired += " AND " + own
+	}
+
+	state := server.Model.PublishedStateSQL("o")
 	if state != "" {
 		r.published += " AND " + state
 		r.expired += " AND " + state
@@ -63,7 +69,7 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 		r.expired += sent
 	}
 
-	return r, err
+	return r, nil
 }
 
 // deleteRows deletes the expired rows of the outbox or of its DEFAULT partition.

@@ -240,7 +240,7 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 	settings := c.options.Settings
 	settings.Selection = old[0].settings.Selection
 	for _, s := range old {
-		if s.settings.Selection != settings.Selection {
+		if !s.settings.Selection.Equal(settings.Selection) {
 			settings.Selection = state.Selection{}
 		}
 		settings.Naming = cmp.Or(settings.Naming, s.settings.Naming)

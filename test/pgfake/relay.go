@@ -52,7 +52,7 @@ func (s *Server) relay() {
 		Columns: []Column{{"version", pgtype.Int4OID}, {"database", text}, {"recovery", boolean}, {"wal_level", text}, {"started", text},
 			{"oid", oid}, {"relkind", text}, {"logged", boolean}, {"may_use", boolean}, {"may_select", boolean}, {"may_mark", boolean}, {"may_lock", boolean},
 			{"may_delete", boolean}, {"indexed", pgtype.TextArrayOID}, {"hidden", pgtype.TextArrayOID}, {"row_security", boolean}, {"child", text},
-			{"own_marks", pgtype.TextArrayOID}, {"others", pgtype.TextArrayOID}, {"indexes", pgtype.OIDArrayOID}},
+			{"own_marks", pgtype.TextArrayOID}, {"others", pgtype.TextArrayOID}, {"indexes", pgtype.OIDArrayOID}, {"row_checks", boolean}},
 		Run: s.serverInfo,
 	})
 
@@ -194,6 +194,7 @@ func (s *Server) serverInfo(*Call) ([][]any, error) {
 		int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, fmt.Sprint(1 + s.boots), s.tableOIDLocked(),
 		"r", true, true, true, true, true, true, []string{"id"}, []string{}, false, "", []string{},
 		[]string{""}, []uint32{0}, // the row id comes from a sequence
+		false,
 	}
 	if s.catalog.TableGone {
 		row[5] = uint32(0)

@@ -44,6 +44,7 @@ func TestDifferences(t *testing.T) {
 		{debezium + "ROUTER_KEY_CONVERTER=json", debezium, "ROUTER_KEY_CONVERTER is string instead of json"},
 		{"ROUTER_FORMAT=cloudevents KAFKA_PARTITIONER=crc32", "", "ROUTER_FORMAT is native instead of cloudevents; KAFKA_PARTITIONER is murmur2 instead of crc32"},
 		{"ROUTER_SCHEMA_REGISTRY_URL=https://user:secret@registry", "", "ROUTER_SCHEMA_REGISTRY_URL is unset instead of set"},
+		{"OUTBOX_PENDING=status=NEW", `OUTBOX_PENDING=status="NEW"`, ""},
 		{"OUTBOX_PENDING=status=NEW", "OUTBOX_PENDING=status=OPEN", "OUTBOX_PENDING is status=OPEN instead of status=NEW"},
 		{"OUTBOX_COLUMN_PUBLISHED_AT=sent_at", "", "OUTBOX_COLUMN_PUBLISHED_AT is published_at instead of sent_at"},
 

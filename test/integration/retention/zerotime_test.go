@@ -16,17 +16,21 @@ func TestRetentionSparesZeroTimes(t *testing.T) {
 			"SELECT 'Order', name, 'created', "+ago(daysAgo)+", topic, at::timestamptz FROM (VALUES "+values+") v (name, topic, at)")
 	}
 	const unsent = "('Go', 'orders', '0001-01-01 00:00:00+00'), ('.NET', 'orders', '-infinity')"
-	const expired = "('discarded', 'orders', 'epoch'), ('no event', 'mail', '0001-01-01'), ('no topic', NULL, '0001-01-01')"
+	const expired = "('discarded', 'orders', 'epoch')"
+	const foreign = "('mail', 'mail', '0001-01-01'), ('untitled', NULL, '0002-01-01')" // not the relay's rows
 
 	spared := pastDay(t, f, 5)
 	dropped := pastDay(t, f, 4)
+	shared := pastDay(t, f, 6)
+	insert(6, foreign)
 	insert(5, unsent)
 	insert(4, expired)
-	insert(9, unsent+", "+expired) // in the DEFAULT partition, from which rows are deleted
+	insert(9, unsent+", "+expired+", "+foreign) // in the DEFAULT partition, from which rows are deleted
 
 	r := f.Relay(t).Ready(t)
 	limit := fixture.Within(t, retentionTimeout)
 	f.DB.Eventually(limit, t, spared, partitions(spared, dropped))
-	f.DB.Eventually(limit, t, ".NET Go", "SELECT string_agg(aggregate_id, ' ' ORDER BY published_at) FROM outbox_default")
+	f.DB.Eventually(limit, t, ".NET Go mail untitled", "SELECT string_agg(aggregate_id, ' ' ORDER BY published_at, aggregate_id) FROM outbox_default")
+	f.DB.Eventually(limit, t, shared, partitions(shared))
 	r.Stop(t)
 }

@@ -69,7 +69,7 @@ func (s Sample) Check(ctx context.Context, conn *pgx.Conn, visit func(*Row)) ([]
 	list := s.sizedListSQL()
 
 	// The halves have a statement each, because the search for pending rows can time out if it has no index.
-	err = r.readHalf(ctx, conn, o.RecentRowsSQL(info, list, sampledRows, sampledPages))
+	err = r.readHalf(ctx, conn, fmt.Sprintf("SELECT * FROM (%s) l WHERE %s", o.RecentRowsSQL(info, list, sampledRows, sampledPages), info.Model.OwnSQL("l")))
 	if err != nil {
 		return nil, fmt.Errorf("read a sample of %s: %w", o.Table, err)
 	}

@@ -28,6 +28,9 @@ import (
 // notAudited is the Row.Rank of a row that is read only because a record may belong to it.
 const notAudited = -2
 
+// notOurs is the Row.Rank of a row that fails table.Model.OwnSQL, so that no record belongs to it.
+const notOurs = -3
+
 // auditAll audits every key. It repeats that if absent events may be in a skipped partition, and by value if an earlier
 // publisher may have sent the missing ones.
 func (a *audit) auditAll(ctx context.Context) error {

@@ -113,6 +113,10 @@ func (f *finder) run(ctx context.Context) error {
 	}
 
 	where := operators.Equal("t."+column, id)
+	if own := f.table.Server.Model.OwnSQL("t"); own != "true" { // another broker's row for the same event counts only if there is none of ours
+		where += fmt.Sprintf(" and (%[1]s or not exists (select from %[2]s t where %[3]s and %[1]s))", own, f.table.Outbox.Table.SQL(), where)
+	}
+
 	// The row is read first. A dead letter is written before its row is marked or deleted, so none is missed.
 	row, err := f.readRow(ctx, where)
 	if err != nil {
@@ -152,7 +156,7 @@ func (f *finder) note(format string, args ...any) {
 func (f *finder) readRow(ctx context.Context, where string) (row eventRow, err error) {
 	rd := f.table
 	discarded := "false"
-	published, err := f.audit.markedRows(ctx, rd)
+	published, err := f.audit.markedRows(rd)
 	if err != nil {
 		return row, err
 	}

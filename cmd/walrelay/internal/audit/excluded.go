@@ -10,7 +10,7 @@ import (
 
 // excludedRows returns the SQL condition that row t has the state Excluded: the relay ignores it, and the status does not show it.
 func (a *audit) excludedRows(ctx context.Context, rd *reader.Reader) (string, error) {
-	marked, err := a.markedRows(ctx, rd)
+	marked, err := a.markedRows(rd)
 	if err != nil {
 		return "", err
 	}

@@ -80,10 +80,10 @@ WHERE (attrelid = $1::oid OR attrelid IN (SELECT relid FROM pg_partition_tree($1
 
 // markedRows returns the SQL condition that row t counts as published although it is not pending. With keep as
 // the audit's own setting, a mark excludes a row, unless the relay is known to mark.
-func (a *audit) markedRows(ctx context.Context, rd *reader.Reader) (string, error) {
-	canShow := rd.Server.HasPublishedAt || rd.Outbox.Published != ""
+func (a *audit) markedRows(rd *reader.Reader) (string, error) {
+	canShow := rd.Server.HasPublishedAt || rd.Server.Model.PublishedStateSQL("t") != ""
 	if a.o.AfterPublish == checkpoint.Delete || a.marks.keeps && (a.o.AfterPublish == checkpoint.Keep || !canShow) {
 		return "false", nil
 	}
-	return rd.MarkedRows(ctx)
+	return rd.MarkedRows()
 }

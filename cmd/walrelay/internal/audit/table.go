@@ -140,9 +140,10 @@ func (a *audit) addOtherRows(rd *reader.Reader, sel *reader.Selection) {
 		}
 	}
 
+	own := rd.Server.Model.OwnSQL("t")
 	sel.Indexed = ""
-	sel.Where = fmt.Sprintf("(%s or %s)", audited, others)
-	sel.Rank = fmt.Sprintf("(case when %s then 0 else %d end)::bigint", audited, notAudited)
+	sel.Where = fmt.Sprintf("(%s or (%s) and %s)", audited, others, own)
+	sel.Rank = fmt.Sprintf("(case when (%s) is not true then %d when %s then 0 else %d end)::bigint", own, notOurs, audited, notAudited)
 }
 
 // keptRows returns the SQL condition that row t counts as published with RELAY_AFTER_PUBLISH=keep.
@@ -152,7 +153,7 @@ func (a *audit) keptRows(ctx context.Context, rd *reader.Reader) (string, error)
 		return "", err
 	}
 
-	marked, err := a.markedRows(ctx, rd)
+	marked, err := a.markedRows(rd)
 	if err != nil {
 		return "", err
 	}
@@ -195,7 +196,7 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 		return s.addEarlier(row)
 	}
 
-	if s.pass.audit.byValue && (row.Rank == notAudited || !row.Published) {
+	if s.pass.audit.byValue && row.Rank != notOurs && (row.Rank == notAudited || !row.Published) {
 		if err := s.addOther(row); err != nil {
 			return err
 		}

@@ -135,12 +135,13 @@ func (r *Report) advise(ctx context.Context, conn *pgx.Conn, o *table.Outbox, in
 	if warning, fix := o.AdviseIdentity(info); warning != "" {
 		r.Warnings = append(r.Warnings, warning+". To fix it: "+fix)
 	}
-	if zone := advice.TimeZone(o, info); zone != nil {
-		r.Warnings = append(r.Warnings, fmt.Sprintf("%s. If writers store UTC, set the time zone of the relay's role:%s%s.",
-			zone.Text, postgres.ShowSQL("%s", advice.UseUTCSQL("relay_role")), zone.Otherwise))
+
+	zone, err := advice.TimeZone(ctx, conn, o, info)
+	if !r.addProblem(err) && zone != nil {
+		r.Warnings = append(r.Warnings, fmt.Sprintf("%s. If %s, set the time zone of the relay's role:%s%s.",
+			zone.Text, zone.If, postgres.ShowSQL("%s", zone.SQL("relay_role")), zone.Otherwise))
 	}
 
-	var err error
 	r.Ordering, err = advice.Order(ctx, conn, o, info)
 	r.addProblem(err)
 

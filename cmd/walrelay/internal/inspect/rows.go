@@ -128,13 +128,13 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 }
 
 // stateSQL returns the expression by which a column groups the rows. One of GivenColumns can be a lease
-// or a tenant, whose many values would exceed maxGroups, so only those in the settings are told apart.
+// or a tenant, whose many values would exceed maxGroups, so only those in the settings are told apart. The same holds for TimeMark.
 func (r *Report) stateSQL(t *guess.Table, name string) string {
 	column := pgx.Identifier{name}.Sanitize()
 	if t.IsTimestamp(name) {
 		return fmt.Sprintf("CASE WHEN %s IS NOT NULL THEN 'a time' END::text", column)
 	}
-	if !slices.Contains(r.GivenColumns, name) {
+	if !slices.Contains(r.GivenColumns, name) && name != r.TimeMark {
 		return column + "::text"
 	}
 
@@ -166,7 +166,7 @@ func (r *Report) skipsExistingRows(given map[string]string) bool {
 func (r *Report) refineGuess(t *guess.Table) {
 	for i := range t.Columns {
 		c := &t.Columns[i]
-		if !slices.Contains(r.StateColumns, c.Name) || slices.Contains(r.GivenColumns, c.Name) || t.IsTimestamp(c.Name) {
+		if !slices.Contains(r.StateColumns, c.Name) || slices.Contains(r.GivenColumns, c.Name) || t.IsTimestamp(c.Name) || c.Name == r.TimeMark {
 			continue
 		}
 
@@ -195,17 +195,29 @@ func (r *Report) disposition(g Group) Disposition {
 	}
 
 	marked := slices.ContainsFunc(g.State, func(s State) bool { return s.Column == r.PublishedColumn && s.Value != nil })
-	pending := !marked
-	for _, c := range r.Pending { // each column must match one of its values
-		pending = slices.ContainsFunc(r.Pending, func(other guess.Condition) bool { return other.Column == c.Column && has(other) })
-		if !pending {
-			break
+	matches := func(column string) bool {
+		return slices.ContainsFunc(r.Pending, func(c guess.Condition) bool { return c.Column == column && has(c) })
+	}
+
+	pending := !marked || len(r.Pending) > 0
+	own := true
+	for _, c := range r.Pending {
+		if matches(c.Column) {
+			continue
 		}
+		if c.Column == r.TimeMark {
+			return Published
+		}
+
+		pending = false
+		own = own && !slices.Contains(r.ScopeColumns, c.Column)
 	}
 
 	switch {
 	case pending && !r.Undecided:
 		return Pending
+	case !own:
+		return Ignored
 	case r.Published != nil && has(*r.Published), marked && (r.Published == nil || len(r.Pending) == 0):
 		return Published
 	case r.Undecided:

@@ -12,24 +12,21 @@ import (
 // PublishedRows returns the SQL condition that row t was published. It excludes dead-lettered and
 // discarded rows, which the outbox shows as published although they never reached Kafka.
 func (r *Reader) PublishedRows(ctx context.Context) (string, error) {
-	marked, err := r.MarkedRows(ctx)
+	marked, err := r.MarkedRows()
 	if err != nil {
 		return "", err
 	}
 	return r.ExceptDeadLetters(ctx, marked)
 }
 
-// MarkedRows returns the SQL condition that the outbox shows row t as published.
-func (r *Reader) MarkedRows(ctx context.Context) (string, error) {
+// MarkedRows returns the SQL condition that the outbox shows row t as published, and that it belongs to this relay.
+func (r *Reader) MarkedRows() (string, error) {
 	var all []string
 	if r.Server.HasPublishedAt {
 		all = append(all, fmt.Sprintf("t.%s <> %s", postgres.Ident(r.Outbox.Columns.PublishedAt), deadletter.DiscardedAt))
 	}
 
-	state, err := r.Outbox.PublishedState(ctx, r.Conn, "t")
-	switch {
-	case err != nil:
-		return "", err
+	switch state := r.Server.Model.PublishedStateSQL("t"); {
 	case state != "":
 		all = append(all, state)
 	case len(all) == 0:
@@ -39,7 +36,7 @@ func (r *Reader) MarkedRows(ctx context.Context) (string, error) {
 		}
 	}
 
-	return strings.Join(all, " and "), nil
+	return strings.Join(append(all, r.Server.Model.OwnSQL("t")), " and "), nil
 }
 
 // ExceptDeadLetters returns the SQL condition that row t satisfies all given conditions and is

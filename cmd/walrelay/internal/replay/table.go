@@ -57,6 +57,8 @@ func (src *rowSource) prepare(ctx context.Context, o *Options) (err error) {
 		return err
 	}
 
+	src.selection.Where = reader.And(src.selection.Where, src.reader.Server.Model.OwnSQL("t"))
+
 	source := fmt.Sprintf("%s t", src.reader.Outbox.Table.SQL())
 	bounds := fmt.Sprintf("t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint", src.reader.ID)
 	position := fmt.Sprintf("t.%s::bigint", src.reader.ID)

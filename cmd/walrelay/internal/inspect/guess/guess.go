@@ -27,6 +27,8 @@ type Guess struct {
 	PublishedColumn string      `json:"-"` // the timestamp written after publishing
 	StateColumns    []string    `json:"-"` // every column involved
 	GivenColumns    []string    `json:"-"` // those that only OUTBOX_PENDING or OUTBOX_PUBLISHED involves
+	ScopeColumns    []string    `json:"-"` // those of a given OUTBOX_PENDING that select the relay's rows, and that no mark changes
+	TimeMark        string      `json:"-"` // holds the time of publishing, but is no timestamp
 	Undecided       bool        `json:"-"` // only a status tells which rows are pending, and its values are unknown
 
 	Time  string `json:"-"` // column with the event's creation time
@@ -72,6 +74,7 @@ type guesser struct {
 	fields            []jsonField // of all columns
 	payloadCandidates []string    // set if the payload is ambiguous
 	writersTime       string      // the column that rejectWritersTime has unmapped
+	hasUnusableMark   bool
 }
 
 // Of analyses a table.
@@ -124,7 +127,7 @@ func Of(t Table) Guess {
 	g.followGiven()
 
 	asksForPending := slices.ContainsFunc(g.result.Settings, func(s Setting) bool { return s.Name == "OUTBOX_PENDING" })
-	g.result.Undecided = asksForPending && len(g.result.Pending) == 0 && !g.has(PublishedAt)
+	g.result.Undecided = (asksForPending || g.hasUnusableMark) && len(g.result.Pending) == 0 && !g.has(PublishedAt)
 	g.addWarnings()
 
 	g.result.Time = g.roles[CreatedAt].column

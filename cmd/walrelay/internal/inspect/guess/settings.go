@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"walrelay/internal/rowstatus"
 )
 
 // required lists the OUTBOX_COLUMN_* mappings that must be set to "-" if the table has no such
@@ -108,14 +110,17 @@ func (g *guesser) askForKey() {
 
 // stateSettings determines how the table tracks publishing and returns the matching settings.
 func (g *guesser) stateSettings() []Setting {
-	g.result.PublishedColumn = g.roles[PublishedAt].column
-	if g.result.PublishedColumn != "" {
-		g.result.StateColumns = []string{g.result.PublishedColumn}
-	}
-
 	s, found := g.libraryState()
 	if !found {
 		s, found = g.detectState()
+	}
+	if !found && !g.has(PublishedAt) {
+		s, found = g.onlyMark()
+	}
+
+	g.result.PublishedColumn = g.roles[PublishedAt].column
+	if g.result.PublishedColumn != "" {
+		g.result.StateColumns = []string{g.result.PublishedColumn}
 	}
 
 	var all []Setting
@@ -124,7 +129,7 @@ func (g *guesser) stateSettings() []Setting {
 	}
 	var filters []Condition
 	if !g.isDebezium() {
-		filters = g.abandonedFilter()
+		filters = append(g.abandonedFilter(), g.otherMarksFilter(s.column)...)
 	} else if found {
 		found = false
 		g.findings[s.column].Evidence = ignoredByDebezium
@@ -200,14 +205,10 @@ func (g *guesser) stateSettings() []Setting {
 func formatConditions(all ...Condition) string {
 	words := make([]string, len(all))
 	for i, c := range all {
-		if c.Value == Null {
-			words[i] = c.Column
-			continue
+		words[i] = c.Column
+		if c.Value != Null {
+			words[i] = rowstatus.Format(c.Column, c.Value)
 		}
-		if c.Value == "" || strings.ContainsAny(c.Value, `,"`) || strings.TrimSpace(c.Value) != c.Value {
-			c.Value = `"` + strings.ReplaceAll(c.Value, `"`, `""`) + `"`
-		}
-		words[i] = c.Column + "=" + c.Value
 	}
 	return strings.Join(words, ",")
 }
@@ -222,7 +223,13 @@ func (g *guesser) askAfterPublish(add func(question, name string, values ...stri
 
 	var times []string
 	if g.library.afterPublish == "" {
+		g.reportUnusableMarks()
 		times = g.unknownTimes()
+		for _, c := range g.table.Columns {
+			if c.isSoftDeletion() && !g.isMapped(c.Name) && !slices.Contains(times, c.Name) {
+				times = append(times, c.Name)
+			}
+		}
 	}
 
 	question := "No column tracks publishing. May the relay delete published rows?"
@@ -235,7 +242,7 @@ func (g *guesser) askAfterPublish(add func(question, name string, values ...stri
 	}
 
 	add(question+" keep leaves them, and needs RELAY_MODE=wal.", "RELAY_AFTER_PUBLISH", "delete", "keep")
-	if g.library.afterPublish == "" && len(times) == 0 {
+	if g.library.afterPublish == "" && len(times) == 0 && !g.hasUnusableMark {
 		g.problemUnless("RELAY_AFTER_PUBLISH", anyValue, untracked, "", "")
 	}
 }

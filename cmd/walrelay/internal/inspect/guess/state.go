@@ -26,6 +26,7 @@ type state struct {
 	choices   []string // candidates for whichever value is unknown
 	evidence  string
 	certain   bool // the name clearly refers to publishing
+	isTime    bool // a published row has a time, although the column is not mapped as published_at
 }
 
 // Common status values, most likely first.
@@ -37,7 +38,7 @@ const (
 		"finished produced relayed emitted transmitted forwarded acked acknowledged handled consumed closed"
 )
 
-// Names of boolean or 0/1 columns. flags are true after publishing, invertedFlags before.
+// Names of columns with two values. flags are true after publishing, invertedFlags before.
 const (
 	flags         = publishedWords + " deliverycomplete"
 	invertedFlags = "pending unsent unpublished unprocessed needspublishing needssending topublish tosend"
@@ -53,30 +54,8 @@ func (t *Table) stateOf(c Column) (state, bool) {
 		return s, false // OUTBOX_PENDING cannot express this name
 	}
 
-	if oneOf(name, flags) || oneOf(name, invertedFlags) {
-		s.certain = true
-		before := "false"
-		after := "true"
-		switch {
-		case c.class() == integer && !c.isSequence():
-			before = "0"
-			after = "1"
-		case c.class() != boolean:
-			return s, false
-		}
-
-		if oneOf(name, invertedFlags) {
-			before, after = after, before
-		}
-
-		s.pending = []string{before}
-		s.published = after
-		s.evidence = "its name: " + before + " until the row is published"
-
-		if !c.NotNull && c.Default == "" || slices.ContainsFunc(c.Seen, func(seen Count) bool { return seen.Null }) {
-			s.pending = append(s.pending, Null) // a NULL flag also means pending
-		}
-		return s, true
+	if flag := c.flagName(flags + " " + invertedFlags); flag != "" {
+		return c.flagState(oneOf(flag, invertedFlags))
 	}
 
 	if c.isSequence() || !c.is(text, integer) || !hasSuffix(name, "status", "state", "statusname", "statuscode", "statusid", "stateid") {
