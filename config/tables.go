@@ -91,6 +91,9 @@ func Discovers(environ []string) bool { return normaliseEnv(environ)["OUTBOX_TAB
 // Discovers reports whether p is a template for the tables of OUTBOX_TABLES.
 func (p Pipeline) Discovers() bool { return len(p.Config.Pipelines.Tables) > 0 }
 
+// Discovered reports whether p is the result of ForTable. Other names have no dot.
+func (p Pipeline) Discovered() bool { return strings.Contains(p.Name, ".") }
+
 // TablePipeline returns the name of the pipeline that the template p creates for a table.
 func (p Pipeline) TablePipeline(table string) string {
 	if p.Name == "" {

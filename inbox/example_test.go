@@ -4,6 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log"
+	"os"
+	"os/signal"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -12,25 +15,30 @@ import (
 	"walrelay/inbox"
 )
 
-// Create one invoice per order, even if Kafka redelivers the event.
-func ExampleConsumer() {
-	run := func(ctx context.Context, db *pgxpool.Pool) error {
-		events, err := inbox.New(db, inbox.Config{Consumer: "billing"})
-		if err != nil {
-			return err
-		}
+// This program creates one invoice per order, even if Kafka redelivers the event, until it is interrupted.
+func Example() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
 
-		billing := inbox.Consumer[pgx.Tx]{Inbox: events, Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
-			var order struct{ Total json.Number }
-			if err := json.Unmarshal(e.Payload, &order); err != nil {
-				return err
-			}
-			_, err := tx.Exec(ctx, "INSERT INTO invoices (order_id, total) VALUES ($1, $2)", e.AggregateID, order.Total.String())
-			return err
-		}}
-		return billing.Run(ctx, kgo.SeedBrokers("localhost:9092"), kgo.ConsumeTopics("shop.order.created"))
+	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
+	if err != nil {
+		log.Fatal(err)
 	}
-	_ = run
+	defer pool.Close()
+
+	events, err := inbox.New(pool, inbox.Config{Consumer: "billing"})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	billing := inbox.Consumer[pgx.Tx]{Inbox: events, Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+		_, err := tx.Exec(ctx, "INSERT INTO invoices (order_id) VALUES ($1)", e.AggregateID)
+		return err
+	}}
+	err = billing.Run(ctx, kgo.SeedBrokers("localhost:9092"), kgo.ConsumeTopics("shop.order"))
+	if err != nil {
+		log.Fatal(err)
+	}
 }
 
 // Insert the invoices of up to 100 events with one statement.

@@ -17,7 +17,7 @@ import (
 // lostReplicaAdvice returns the first group of pattern in the manual's section on lost replicas.
 func lostReplicaAdvice(t *testing.T, pattern string) string {
 	t.Helper()
-	page, err := os.ReadFile("../docs/events/consumers.md")
+	page, err := os.ReadFile("../docs/events/go.md")
 	check(t, err)
 
 	match := regexp.MustCompile("(?s)### If a replica is lost.*?" + pattern).FindSubmatch(page)

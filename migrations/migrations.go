@@ -60,7 +60,7 @@ var releasedChecksums = map[string]string{
 }
 
 // Options select the migrations and the names in them. Table, Columns and Publication have no
-// defaults: take them from the relay's options, as examples/go/embedded does.
+// defaults: take them from the relay's options, or use runner.Migrate.
 type Options struct {
 	Table       outbox.Table
 	Columns     outbox.Columns

@@ -1,4 +1,12 @@
-// Package outbox describes the outbox table and its events, and appends events to it. Users may rely on all of it.
+// Package outbox appends events to the outbox table, in the transaction of the change that they describe:
+//
+//	events, err := outbox.NewAppender(outbox.Config{})
+//	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+//		_, err := events.Append(ctx, tx, outbox.Draft{AggregateType: "Order", AggregateID: "42", EventType: "OrderPlaced", Payload: order})
+//		return err
+//	})
+//
+// It also describes that table and its events. Users may rely on all of it.
 package outbox
 
 import (

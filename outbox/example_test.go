@@ -3,12 +3,38 @@ package outbox_test
 import (
 	"context"
 	"database/sql"
+	"log"
+	"os"
 
 	"github.com/jackc/pgx/v5"
 	"go.opentelemetry.io/otel/propagation"
 
 	"walrelay/outbox"
 )
+
+// This program writes one event to an outbox that walrelay migrate up has created.
+func Example() {
+	ctx := context.Background()
+	db, err := pgx.Connect(ctx, os.Getenv("DATABASE_URL"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close(ctx)
+
+	events, err := outbox.NewAppender(outbox.Config{})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	order := map[string]any{"total": 990}
+	err = pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+		_, err := events.Append(ctx, tx, outbox.Draft{AggregateType: "Order", AggregateID: "42", EventType: "OrderPlaced", Payload: order})
+		return err
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+}
 
 // An order and its event are committed together.
 func ExampleAppender_Append() {

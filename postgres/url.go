@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -70,6 +71,24 @@ func ConnectURL(ctx context.Context, text string) (*pgx.Conn, error) {
 	}
 	ApplySettingsAfterConnect(&cfg.Config)
 	return pgx.ConnectConfig(ctx, cfg)
+}
+
+// AdminConnectTimeout bounds the wait of ConnectAdmin for a host that does not answer.
+const AdminConnectTimeout = 10 * time.Second
+
+// ConnectAdmin opens a connection for a command or a migration. Unlike Connect, it keeps the role's own timeouts.
+func ConnectAdmin(ctx context.Context, text string) (*pgx.Conn, error) {
+	cfg, err := ParseURL(text)
+	if err != nil {
+		return nil, err
+	}
+
+	cfg.RuntimeParams["application_name"] = "walrelay"
+	cfg.ConnectTimeout = cmp.Or(cfg.ConnectTimeout, AdminConnectTimeout)
+	return OrStandby(cfg, func(cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+		ApplySettingsAfterConnect(&cfg.Config)
+		return pgx.ConnectConfig(ctx, cfg)
+	})
 }
 
 func parseConnString(text string) (*pgx.ConnConfig, error) {

@@ -14,7 +14,7 @@ import (
 )
 
 // This program publishes an outbox that walrelay migrate up has created, until it is interrupted.
-// The program in examples/go/embedded also runs the migrations and serves the metrics, the probes and the status.
+// Package runner also reads the environment, runs the migrations, and serves the metrics, the probes and the status.
 func Example() {
 	o := relay.DefaultOptions()
 	o.Database = "postgres://walrelay@localhost/shop"

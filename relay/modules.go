@@ -46,5 +46,5 @@ func warnOfUntestedClient(log *slog.Logger, modules []*debug.Module) {
 
 	log.Warn("this version of franz-go is untested, and could reorder a key's events after a failed batch",
 		"version", version, "tested", testedKafkaClient,
-		"remedy", "use the tested version, or test this one as in docs/deploy/embedding.md#the-version-of-franz-go")
+		"remedy", "use the tested version, or test this one as in docs/events/go.md#the-version-of-franz-go")
 }

@@ -34,7 +34,7 @@ func TestUntestedClientIsLogged(t *testing.T) {
 }
 
 func TestTestedClientIsCurrent(t *testing.T) {
-	for _, path := range []string{"../go.mod", "../docs/deploy/embedding.md"} {
+	for _, path := range []string{"../go.mod", "../docs/events/go.md"} {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)

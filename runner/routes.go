@@ -17,7 +17,7 @@ import (
 )
 
 // groupRoutes serves the whole group, or the pipelines that a request selects.
-func (p *Process) groupRoutes(g *supervisor.Group, all []config.Pipeline) http.Options {
+func (p *Relay) groupRoutes(g *supervisor.Group, all []config.Pipeline) http.Options {
 	return http.Options{
 		Metrics: prometheus.Gatherers{p.newRegistry(), g},
 		Select: func(name, shard string) (http.Options, bool) {
@@ -33,7 +33,7 @@ func (p *Process) groupRoutes(g *supervisor.Group, all []config.Pipeline) http.O
 	}
 }
 
-func (p *Process) overviewRoutes(members []*supervisor.Pipeline) http.Options {
+func (p *Relay) overviewRoutes(members []*supervisor.Pipeline) http.Options {
 	return http.Options{
 		Ready:        func() error { return supervisor.Ready(members) },
 		ReplicaReady: func() error { return supervisor.ReplicaReady(members) },
@@ -58,7 +58,7 @@ func (p *Process) overviewRoutes(members []*supervisor.Pipeline) http.Options {
 }
 
 // reporter returns a function that reports on one relay of the process.
-func (p *Process) reporter(of config.Pipeline, current func() relay.Status) func() any {
+func (p *Relay) reporter(of config.Pipeline, current func() relay.Status) func() any {
 	fixed := status.NewReport(of)
 	return func() any {
 		s := fixed
@@ -70,10 +70,10 @@ func (p *Process) reporter(of config.Pipeline, current func() relay.Status) func
 	}
 }
 
-func (p *Process) info() status.ProcessInfo {
+func (p *Relay) info() status.ProcessInfo {
 	info := status.ProcessInfo{Version: p.options.Version, PID: os.Getpid(), PIDScope: status.PIDScope()}
-	if p.options.LogLevel != nil {
-		info.LogLevel = strings.ToLower(p.options.LogLevel.Level().String())
+	if p.options.Internal.LogLevel != nil {
+		info.LogLevel = strings.ToLower(p.options.Internal.LogLevel.Level().String())
 	}
 	return info
 }

@@ -114,6 +114,9 @@ Exit codes:
 	pipeline := root.PersistentFlags().String("pipeline", "", "act on this `name` in RELAY_PIPELINES, or this schema.table of OUTBOX_TABLES")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		escapeOutput(cmd)
+		if err := cli.IgnoreServiceVariables(cmd); err != nil {
+			return err
+		}
 		return selection.Apply(cmd, *pipeline)
 	}
 

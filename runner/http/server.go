@@ -83,8 +83,8 @@ type Server struct {
 	http     *nethttp.Server
 }
 
-// New creates a server without binding its port.
-func New(cfg config.HTTP, o Options) *Server {
+// Handler serves the endpoints.
+func Handler(o Options) nethttp.Handler {
 	mux := nethttp.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(untyped(o.Metrics), promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes}))
 	mux.HandleFunc("GET /healthz", func(w nethttp.ResponseWriter, _ *nethttp.Request) {
@@ -117,8 +117,13 @@ func New(cfg config.HTTP, o Options) *Server {
 		_, _ = w.Write(statusPage)
 	})
 
+	return mux
+}
+
+// New creates a server without binding its port.
+func New(cfg config.HTTP, handler nethttp.Handler) *Server {
 	return &Server{addr: cfg.Addr, http: &nethttp.Server{
-		Handler: mux, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
+		Handler: handler, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
 		ConnState: new(connLimiter).track,
 	}}
 }

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // start runs a server on a free port until the test ends and returns its address.
 func start(t *testing.T, o Options) string {
 	t.Helper()
-	s := New(config.HTTP{Addr: "127.0.0.1:0"}, o)
+	s := New(config.HTTP{Addr: "127.0.0.1:0"}, Handler(o))
 	if err := s.Listen(); err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +123,7 @@ func TestStatusPageIsSelfContained(t *testing.T) {
 
 func TestPortInUseIsReported(t *testing.T) {
 	addr := start(t, Options{Metrics: prometheus.NewRegistry()})
-	err := New(config.HTTP{Addr: addr}, Options{Metrics: prometheus.NewRegistry()}).Listen()
+	err := New(config.HTTP{Addr: addr}, Handler(Options{Metrics: prometheus.NewRegistry()})).Listen()
 	if err == nil || !strings.Contains(err.Error(), "HTTP_ADDR: another program listens on "+addr) {
 		t.Errorf("got %v", err)
 	}

@@ -56,7 +56,7 @@ type MemoryLimiter interface {
 	sink.TopicCounter
 }
 
-// NewGroup creates the relays of the selected pipelines. It opens no connection.
+// NewGroup creates the relays of the selected pipelines. It opens no connection. limiter may be nil.
 func NewGroup(all []config.Pipeline, selection string, log *slog.Logger, limiter MemoryLimiter) (*Group, error) {
 	g := &Group{log: log, limiter: limiter, selection: selection, created: time.Now(), replica: leader.NewReplica(), databases: map[config.Database]*database{}}
 	g.mu.claims = config.Claims{}
@@ -98,9 +98,16 @@ func (g *Group) add(p *Pipeline) error {
 
 	at, _ := slices.BinarySearchFunc(g.mu.pipelines, p, compare)
 	g.mu.pipelines = slices.Insert(g.mu.pipelines, at, p)
-	g.mu.usage = g.mu.usage.Add(p.Settings, 1)
-	g.limiter.Resize(g.mu.usage)
+	g.countLocked(p, 1)
 	return nil
+}
+
+// countLocked adds p to the usage, or removes it if n is -1.
+func (g *Group) countLocked(p *Pipeline, n int) {
+	g.mu.usage = g.mu.usage.Add(p.Settings, n)
+	if g.limiter != nil {
+		g.limiter.Resize(g.mu.usage)
+	}
 }
 
 func (g *Group) usage() config.Usage {
@@ -140,8 +147,7 @@ func (g *Group) start(ctx context.Context, p *Pipeline) (remove func()) {
 		defer g.mu.Unlock()
 		g.mu.pipelines = slices.DeleteFunc(g.mu.pipelines, func(other *Pipeline) bool { return other == p })
 		g.mu.claims.Remove(p.Settings)
-		g.mu.usage = g.mu.usage.Add(p.Settings, -1)
-		g.limiter.Resize(g.mu.usage)
+		g.countLocked(p, -1)
 	}
 }
 

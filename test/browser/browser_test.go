@@ -94,10 +94,10 @@ func startBrowser(t *testing.T) context.Context {
 
 // serve runs the relay's HTTP server until the test ends, and returns its address.
 func (b *tab) serve() string {
-	server := http.New(config.HTTP{Addr: "127.0.0.1:0"}, http.Options{
+	server := http.New(config.HTTP{Addr: "127.0.0.1:0"}, http.Handler(http.Options{
 		Metrics: prometheus.NewRegistry(),
 		Status:  func() any { return b.report.Load().Body() },
-	})
+	}))
 	if err := server.Listen(); err != nil {
 		b.t.Fatal(err)
 	}

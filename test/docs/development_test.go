@@ -57,9 +57,33 @@ func TestComposeFilesUseTheGuidesTopics(t *testing.T) {
 }
 
 func TestEmbeddingPageShowsTheTestedProgram(t *testing.T) {
-	const page, program = "docs/deploy/embedding.md", "examples/go/embedded/main.go"
-	if !strings.Contains(read(t, program), blocks(t, page, "go", 1)[0]) {
-		t.Errorf("the code in %s is not part of %s", page, program)
+	const page, program = "docs/events/go.md", "examples/go/embedded/main.go"
+	_, run, found := strings.Cut(read(t, program), "\nfunc run(")
+	if !found || !strings.Contains(read(t, page), "```go\nfunc run("+run+"```\n") {
+		t.Errorf("%s does not show the function run of %s", page, program)
+	}
+}
+
+// go doc does not print Example functions, so each package comment quotes one.
+func TestPackageCommentsShowCodeThatCompiles(t *testing.T) {
+	for file, example := range map[string]string{
+		"outbox/event.go":   "outbox/example_test.go",
+		"inbox/inbox.go":    "inbox/example_test.go",
+		"relay/relay.go":    "relay/example_test.go",
+		"runner/options.go": "examples/go/embedded/main.go",
+	} {
+		comment, _, _ := strings.Cut(read(t, file), "\npackage ")
+		if !strings.Contains(comment, "//\t") {
+			t.Errorf("the package comment in %s has no example", file)
+		}
+
+		for line := range strings.Lines(comment) {
+			code, isCode := strings.CutPrefix(line, "//\t")
+			code = strings.TrimPrefix(strings.TrimSpace(code), "err = ")
+			if isCode && !strings.Contains(read(t, example), code) {
+				t.Errorf("%s shows %q, which is not in %s", file, code, example)
+			}
+		}
 	}
 }
 

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -19,24 +17,6 @@ import (
 	"walrelay/sink"
 	"walrelay/sink/seeds"
 )
-
-// ConnectTimeout bounds the wait for a database that does not answer.
-const ConnectTimeout = 10 * time.Second
-
-// Connect opens a connection for a command.
-func Connect(ctx context.Context, db config.Database) (*pgx.Conn, error) {
-	pc, err := postgres.ParseURL(db.URL)
-	if err != nil {
-		return nil, config.Problems(db.Validate())
-	}
-
-	pc.RuntimeParams["application_name"] = "walrelay"
-	pc.ConnectTimeout = cmp.Or(pc.ConnectTimeout, ConnectTimeout) // per host
-	return postgres.OrStandby(pc, func(pc *pgx.ConnConfig) (*pgx.Conn, error) {
-		postgres.ApplySettingsAfterConnect(&pc.Config)
-		return pgx.ConnectConfig(ctx, pc)
-	})
-}
 
 // ConnectReadOnly connects to DATABASE_URL. The other settings may still be incomplete, so they are
 // not validated.

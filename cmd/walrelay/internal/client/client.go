@@ -123,7 +123,7 @@ func (c Client) Status(ctx context.Context, view status.View) (s status.Report, 
 	if s.Table == "" && s.PID == 0 {
 		return s, fmt.Errorf("the server on %s is not a relay: check HTTP_ADDR", c.Addr)
 	}
-	if s.PID == 0 { // an embedded relay serves only relay.Status
+	if s.PID == 0 { // a program that embeds package relay serves only relay.Status
 		s.Classify(s.Clock())
 	}
 	if cli.IsTable(selected) && s.Pipeline != selected {

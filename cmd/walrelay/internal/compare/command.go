@@ -20,11 +20,12 @@ import (
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/process"
 	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/config"
 	"walrelay/internal/localdev"
 	"walrelay/runner"
-	"walrelay/runner/memory"
+	"walrelay/runner/control"
 )
 
 type compareFlags struct {
@@ -293,9 +294,7 @@ func TracedCommand(version string) *cobra.Command {
 			}()
 
 			log := cli.NewLogger(cfg.Log, cmd.ErrOrStderr())
-			memory.SetLimit(cfg.Relay.MemoryLimit)
-
-			p, err := runner.NewSingle(cfg, runner.Options{Log: log, Version: version, Trace: trace})
+			p, err := process.NewSingle(cfg, runner.Options{Log: log, Version: version, Internal: control.Options{Trace: trace}})
 			if err != nil {
 				return err
 			}

@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/process"
 	"walrelay/config"
 	"walrelay/runner"
-	"walrelay/runner/memory"
 )
 
 type options struct {
@@ -71,12 +71,11 @@ relay, router and log settings apply.`,
 }
 
 // newProcess creates the relay. If the default HTTP port is in use, it picks a free one.
-func newProcess(cfg config.Config, o runner.Options) (*runner.Process, error) {
-	memory.SetLimit(cfg.Relay.MemoryLimit)
-	p, err := runner.NewSingle(cfg, o)
+func newProcess(cfg config.Config, o runner.Options) (*process.Process, error) {
+	p, err := process.NewSingle(cfg, o)
 	if errors.Is(err, syscall.EADDRINUSE) && os.Getenv("HTTP_ADDR") == "" {
 		cfg.HTTP.Addr = "127.0.0.1:0"
-		return runner.NewSingle(cfg, o)
+		return process.NewSingle(cfg, o)
 	}
 	return p, err
 }

@@ -15,6 +15,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/process"
 	"walrelay/config"
 	"walrelay/internal/localdev"
 	"walrelay/migrations"
@@ -273,7 +274,7 @@ func until(ctx, other context.Context, d time.Duration) (context.Context, contex
 }
 
 // awaitReady waits until the relay is ready and, if slot is not empty, streaming.
-func awaitReady(ctx, running context.Context, relay *runner.Process, conn *pgx.Conn, slot string) error {
+func awaitReady(ctx, running context.Context, relay *process.Process, conn *pgx.Conn, slot string) error {
 	ctx, cancel := until(ctx, running, readyWait)
 	defer cancel()
 
@@ -295,7 +296,7 @@ func awaitReady(ctx, running context.Context, relay *runner.Process, conn *pgx.C
 }
 
 // checkReady returns nil if the relay is ready, and streams from the slot if one is named.
-func checkReady(ctx context.Context, relay *runner.Process, conn *pgx.Conn, slot string) error {
+func checkReady(ctx context.Context, relay *process.Process, conn *pgx.Conn, slot string) error {
 	if err := relay.Ready(); err != nil {
 		return err
 	}

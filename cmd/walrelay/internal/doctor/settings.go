@@ -46,7 +46,7 @@ func (c *checker) checkHTTP(ctx context.Context) {
 		return
 	}
 
-	server := http.New(c.cfg.HTTP, http.Options{})
+	server := http.New(c.cfg.HTTP, nil) // it only binds the port
 	if err := server.Listen(); err != nil {
 		if isRelay(ctx, addr) {
 			c.ok(check, "a relay is already listening on %s", addr)

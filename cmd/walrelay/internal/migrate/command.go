@@ -9,7 +9,6 @@ import (
 	"os"
 	"strings"
 
-	"github.com/caarlos0/env/v11"
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
@@ -20,10 +19,8 @@ import (
 	"walrelay/migrations"
 	"walrelay/outbox"
 	"walrelay/postgres"
-	"walrelay/postgres/setup"
-	"walrelay/postgres/table"
 	"walrelay/relay"
-	"walrelay/router"
+	"walrelay/runner/schema"
 )
 
 func Command() *cobra.Command {
@@ -78,18 +75,13 @@ With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, cfg config.Config, o migrations.Options) error {
-				if err := checkDroppedState(ctx, conn, cfg); err != nil {
-					return err
-				}
-
-				steps, err := migrations.Up(ctx, conn, o)
+				steps, err := schema.Up(ctx, conn, cfg, o, cli.NewLogger(config.Log{}, cmd.ErrOrStderr()))
 				printSteps(cmd.OutOrStdout(), steps, o.Table)
 				if len(steps) > 0 && steps[0].Changed && !o.OneOfMany {
-					adviseService(cmd.OutOrStdout(), conn, cfg)
-					warnOfOtherTables(ctx, cmd.ErrOrStderr(), conn, o)
+					adviseOnNewOutbox(cmd, conn, cfg, o)
 				}
 				if err == nil {
-					err = errors.Join(createShardPublications(cmd, conn, cfg), adviseUniqueIDs(ctx, cmd.OutOrStdout(), conn, cfg))
+					err = adviseUniqueIDs(ctx, cmd.OutOrStdout(), conn, cfg)
 				}
 				return errors.Join(err, printServerNotes(ctx, cmd.OutOrStdout(), conn, o))
 			})
@@ -154,7 +146,7 @@ func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer)
 		return migrations.Print(o)
 	}
 
-	conn, err := cli.Connect(ctx, cfg.Database)
+	conn, err := postgres.ConnectAdmin(ctx, cfg.Database.URL)
 	if err != nil {
 		fmt.Fprintf(stderr, "walrelay: printing all migrations because the database is unavailable: %v\n", err)
 		return migrations.Print(o)
@@ -164,7 +156,7 @@ func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer)
 	if err := limitLockWaits(ctx, conn); err != nil {
 		return "", err
 	}
-	if err := checkDroppedState(ctx, conn, cfg); err != nil {
+	if err := schema.CheckDroppedState(ctx, conn, cfg); err != nil {
 		return "", err
 	}
 
@@ -266,7 +258,6 @@ func migrateOptions(f migrateFlags, connects bool) (config.Config, migrations.Op
 
 // optionsFrom is migrateOptions for the variables of a pipeline.
 func optionsFrom(environ []string, f migrateFlags, connects bool) (config.Config, migrations.Options, error) {
-	variables := env.ToMap(environ)
 	optional := []string{"KAFKA_BROKERS"}
 	if !connects {
 		optional = append(optional, "DATABASE_URL")
@@ -277,19 +268,16 @@ func optionsFrom(environ []string, f migrateFlags, connects bool) (config.Config
 		return cfg, migrations.Options{}, err
 	}
 
-	table, err := outbox.ParseTable(cfg.Outbox.Table)
+	o, err := schema.Options(cfg, environ)
 	if err != nil {
-		return cfg, migrations.Options{}, err
+		return cfg, o, err
 	}
 
-	o := migrations.Options{Table: table, Columns: cfg.Outbox.Columns, Publication: cfg.Replication.Publication,
-		Slot: cfg.Replication.Slot, Payload: f.payload, Chosen: variables["OUTBOX_TABLE"] != "",
-		Pending: cfg.Outbox.Pending, Published: cfg.Outbox.Published, Notify: f.notify, Polling: cfg.Relay.Mode == relay.Polling, Retention: cfg.Relay.Retention > 0,
-		KeepDeadLetters: cfg.Relay.KeepDeadLetters, Partitioned: f.partitioned, HOT: f.hot, Functions: f.functions, MessagePrefix: cfg.Replication.MessagePrefix}
-	if variables["RELAY_AFTER_PUBLISH"] != "" {
-		o.After = cfg.Relay.AfterPublish
-	}
-
+	o.Payload = f.payload
+	o.Notify = f.notify
+	o.Partitioned = f.partitioned
+	o.HOT = f.hot
+	o.Functions = f.functions
 	if _, err := migrations.All(o); err != nil {
 		return cfg, o, &cli.UsageError{Err: err}
 	}
@@ -303,7 +291,7 @@ func withDatabase(ctx context.Context, f migrateFlags, do func(context.Context, 
 		return err
 	}
 
-	conn, err := cli.Connect(ctx, cfg.Database)
+	conn, err := postgres.ConnectAdmin(ctx, cfg.Database.URL)
 	if err != nil {
 		return err
 	}
@@ -342,15 +330,12 @@ func printSteps(w io.Writer, steps []migrations.Step, of outbox.Table) {
 	}
 }
 
-// adviseService suggests ROUTER_SERVICE for a new outbox whose topics would be named after the database.
-func adviseService(w io.Writer, conn *pgx.Conn, cfg config.Config) {
-	if cfg.Router.Service != "" {
-		return
+func adviseOnNewOutbox(cmd *cobra.Command, conn *pgx.Conn, cfg config.Config, o migrations.Options) {
+	if advice := schema.ServiceAdvice(conn, cfg); advice != "" {
+		fmt.Fprintf(cmd.OutOrStdout(), "\n%s\n", advice)
 	}
-
-	r, err := router.New(cfg.Router, (&table.Outbox{Database: conn.Config()}).DatabaseName())
-	if err == nil && r.Service() != "" { // doctor and the relay report an unusable name
-		fmt.Fprintf(w, "\nset ROUTER_SERVICE=%s for the relay, so that topic names do not depend on the name of the database\n", r.Service())
+	if warning := schema.OtherTablesWarning(cmd.Context(), conn, o); warning != "" {
+		fmt.Fprintf(cmd.ErrOrStderr(), "\nwarning: %s\n", printer.Escape(warning))
 	}
 }
 
@@ -368,21 +353,4 @@ func listServerNotes(w io.Writer, notes []string) {
 	if len(notes) > 0 {
 		fmt.Fprintln(w, printer.FoldList(w, "\nthe server needs attention:\n  "+strings.Join(notes, "\n  ")))
 	}
-}
-
-// createShardPublications prepares RELAY_SHARDS for a relay that does not own the table. It changes neither the shard
-// count nor an existing publication.
-func createShardPublications(cmd *cobra.Command, conn *pgx.Conn, cfg config.Config) error {
-	if cfg.Relay.Shards < 2 || cfg.Relay.Mode == relay.Polling {
-		return nil
-	}
-
-	outbox, err := setup.Outbox(cfg.Setup())
-	if err != nil {
-		return err
-	}
-
-	whole := setup.Slots(outbox)
-	whole.Log = cli.NewLogger(config.Log{}, cmd.ErrOrStderr())
-	return whole.EnsureShardPublications(cmd.Context(), conn, cfg.Relay.Shards)
 }

@@ -15,12 +15,9 @@ import (
 	"walrelay/config"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
+	"walrelay/runner/schema"
 	"walrelay/runner/supervisor"
 )
-
-// tenantLockTimeout keeps a locked table from blocking the migration of the later ones. DDL statements
-// set their own timeout.
-const tenantLockTimeout = "2s"
 
 // ForEachTable repeats a migrate command for the selected tables of OUTBOX_TABLES, even if some fail.
 // Except for role and mark, these include the tables that matching schemas still lack.
@@ -96,13 +93,12 @@ func migrationResult(cmd *cobra.Command, f *fleet.Fleet) error {
 	return nil
 }
 
-// limitLockWaits sets tenantLockTimeout if the command covers several tables.
+// limitLockWaits calls schema.LimitLockWaits if the command covers several tables.
 func limitLockWaits(ctx context.Context, conn *pgx.Conn) error {
 	if !cli.ActsOnFleet(ctx) {
 		return nil
 	}
-	_, err := conn.Exec(ctx, "SET lock_timeout = "+postgres.Literal(tenantLockTimeout))
-	return err
+	return schema.LimitLockWaits(ctx, conn)
 }
 
 // isolateGrants wraps the role script of one table so that its failure is a warning, which neither stops

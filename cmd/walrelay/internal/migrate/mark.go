@@ -106,7 +106,7 @@ func prepareForMark(ctx context.Context, cfg config.Config, retention time.Durat
 		return marking.NewPlan(ctx, catalog, o)
 	}
 
-	ddl, err := cli.Connect(ctx, cfg.Database)
+	ddl, err := postgres.ConnectAdmin(ctx, cfg.Database.URL)
 	if err != nil {
 		return marking.Plan{}, err
 	}

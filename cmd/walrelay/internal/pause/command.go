@@ -189,7 +189,7 @@ func (f *flags) storePause(admin *deadletter.Admin, pause bool, topics []string)
 // warnOfSlotExpiry warns if the server would invalidate the slot during a long pause. A failed check
 // does not prevent the pause.
 func warnOfSlotExpiry(ctx context.Context, w io.Writer, cfg config.Config) {
-	conn, err := cli.Connect(ctx, cfg.Database)
+	conn, err := postgres.ConnectAdmin(ctx, cfg.Database.URL)
 	if err != nil {
 		return
 	}

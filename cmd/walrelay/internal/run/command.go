@@ -1,4 +1,4 @@
-// Package run implements walrelay run, which runs the process of package runner until a signal stops it.
+// Package run implements walrelay run, which runs a relay of package runner until a signal stops it.
 package run
 
 import (
@@ -10,8 +10,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/process"
 	"walrelay/config"
 	"walrelay/runner"
+	"walrelay/runner/control"
 )
 
 func Command(version string) *cobra.Command {
@@ -54,7 +56,8 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 				limitProcessors()
 			}
 
-			p, err := runner.New(all, runner.Options{Log: log, LogLevel: level, Version: version, Pipeline: cli.SelectedPipeline(cmd.Context())})
+			internal := control.Options{LogLevel: level, Selection: cli.SelectedPipeline(cmd.Context())}
+			p, err := process.New(all, runner.Options{Log: log, Version: version, Internal: internal})
 			if err != nil {
 				return err
 			}

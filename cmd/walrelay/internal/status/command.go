@@ -21,6 +21,7 @@ import (
 	"walrelay/cmd/walrelay/internal/client"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
+	"walrelay/postgres"
 	"walrelay/relay"
 	"walrelay/relay/monitor"
 	"walrelay/runner/status"
@@ -218,7 +219,7 @@ func explainSettings(problems config.Problems) (lines []string) {
 
 // peek reads the status of one outbox from PostgreSQL.
 func peek(ctx context.Context, of config.Pipeline, version string) (s status.Report, err error) {
-	ctx, done := context.WithTimeout(ctx, cli.ConnectTimeout+time.Minute)
+	ctx, done := context.WithTimeout(ctx, postgres.AdminConnectTimeout+time.Minute)
 	defer done()
 
 	s = status.NewReport(of)
