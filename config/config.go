@@ -67,7 +67,7 @@ func (p Problems) Unwrap() []error { return p }
 // optional may be unset. Warnings describe suspicious but usable settings.
 func Load(environ []string, optional ...string) (cfg Config, warnings []string, err error) {
 	unknown, warnings := checkUnknown(normaliseEnv(environ))
-	return load(environ, optional, unknown, warnings)
+	return load(environ, optional, unknown, append(warnings, UnreadDatabaseVariables(environ)...))
 }
 
 // load is Load after the search for misspelled variables, which is too slow to repeat for every table.
@@ -93,6 +93,7 @@ func load(environ, optional []string, unknown Problems, warnings []string) (cfg 
 		cfg.Database.URL = db.ConnString() // a form that pgx accepts directly
 	}
 
+	cfg.Kafka = cfg.Kafka.ResolveSchemes()
 	problems = append(problems, validate(&cfg)...)
 	literals, comments := checkLiterals(environ)
 	problems = slices.Concat(problems, literals, unknown)
@@ -216,6 +217,9 @@ func validate(cfg *Config) Problems {
 		problems = append(problems, fmt.Errorf("OUTBOX_TABLE: %w", err))
 	}
 	if err := cfg.Kafka.Schemas.CheckFormat(cfg.Router.Format); err != nil {
+		problems = append(problems, err)
+	}
+	if err := cfg.Router.CheckTopicColumn(cfg.Outbox.Columns.Topic); err != nil {
 		problems = append(problems, err)
 	}
 

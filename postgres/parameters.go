@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -21,7 +22,10 @@ import (
 var ignoredParameters = []string{
 	"schema", "connection_limit", "pool_timeout", "socket_timeout", "pgbouncer", "statement_cache_size", // Prisma
 	"pool", "checkout_timeout", "idle_timeout", "reaping_frequency", "prepared_statements", "advisory_locks", "encoding", // Rails
-	"prepared_statement_cache_size", "async_fallback", // SQLAlchemy
+	"prepared_statement_cache_size", "async_fallback", "max_overflow", "pool_recycle", "pool_pre_ping", // SQLAlchemy
+	"pool_size", "pool_count", "timeout", "queue_target", "queue_interval", "idle_interval", // Ecto
+	"uselibpqcompat", "query_timeout", // node-postgres
+	"conn_max_age", "conn_health_checks", // Django
 	"serverVersion", "charset", // Symfony
 	"pool_max_conns", "pool_min_conns", "pool_min_idle_conns", "pool_max_conn_lifetime", "pool_max_conn_lifetime_jitter", // pgx
 	"pool_max_conn_idle_time", "pool_health_check_period", "pool_ping_timeout",
@@ -45,12 +49,20 @@ var ignoredParameters = []string{
 	"pemKeyAlgorithm", "socketFactoryArg", "sslfactoryarg",
 	// JDBC: how to authenticate if the server asks for GSSAPI or SSPI, in which case the relay cannot connect.
 	"gssUseDefaultCreds", "jaasApplicationName", "jaasLogin", "kerberosServerName", "sspiServiceClass", "useSpnego",
+
+	// R2DBC: the driver, and its pool.
+	"applicationName", "autodetectExtensions", "compatibilityMode", "errorResponseLogLevel", "fetchSize", "forceBinary", "hostRecheckTime", "lockWaitTimeout",
+	"maxMessageSize", "noticeLogLevel", "preferAttachedBuffers", "statementTimeout",
+	"acquireRetry", "backgroundEvictionInterval", "initialSize", "maxAcquireTime", "maxCreateConnectionTime", "maxIdleTime", "maxLifeTime", "maxSize",
+	"maxValidationTime", "minIdle", "poolName", "registerJmx", "validationDepth", "validationQuery",
 }
 
-// libpqSpellings maps JDBC's parameters to those of libpq that take the same values.
+// libpqSpellings maps the parameters of JDBC, R2DBC and Ecto to the known ones that take the same values.
 var libpqSpellings = map[string]string{
 	"channelBinding": "channel_binding", "connectTimeout": "connect_timeout", "gssEncMode": "gssencmode", "requireAuth": "require_auth",
 	"sslNegotiation": "sslnegotiation", "PGHOST": "host", "PGPORT": "port", "PGDBNAME": "dbname",
+	"sslRootCert": "sslrootcert", "sslCert": "sslcert", "sslKey": "sslkey", "sslPassword": "sslpassword", "sslHostnameVerifier": "sslhostnameverifier",
+	"socket_dir": "host",
 }
 
 // tlsVersions maps the values of libpq's ssl_min_protocol_version, in lower case, to those of crypto/tls.
@@ -62,14 +74,23 @@ var sslModes = map[string]string{"true": "require", "1": "require", "no-verify":
 // sslStrictness lists the values of sslmode from the weakest to the strictest, after the absent one.
 var sslStrictness = []string{"", "disable", "allow", "prefer", "require", "verify-ca", "verify-full"}
 
+// optionalTLS lists the values of sslmode that allow an unencrypted connection.
+var optionalTLS = sslStrictness[:slices.Index(sslStrictness, "require")]
+
+// tlsScheme matches the schemes that ask for TLS.
+var tlsScheme = regexp.MustCompile(`^r2dbcs:|\+(?:ssl|tls)://`)
+
 // serverTypes maps JDBC's targetServerType to libpq's target_session_attrs; see also preferPrimary.
 var serverTypes = map[string]string{
 	"any": "any", "preferPrimary": "any", "primary": "primary", "master": "primary",
 	"secondary": "standby", "slave": "standby", "preferSecondary": "prefer-standby", "preferSlave": "prefer-standby",
 }
 
-// libpqParameters converts a URL query to libpq name=value pairs, dropping ignoredParameters.
-func libpqParameters(text string, jdbc bool) ([]string, error) {
+// libpqParameters converts a URL query to libpq name=value pairs, dropping ignoredParameters. prefix is the URL's scheme, in lower case.
+func libpqParameters(text, prefix string) ([]string, error) {
+	jdbc := strings.HasPrefix(prefix, "jdbc:")
+	r2dbc := strings.HasPrefix(prefix, "r2dbc")
+
 	var pairs []string
 	var ssl, sslmode, factory string
 	for pair := range strings.SplitSeq(text, "&") {
@@ -82,9 +103,13 @@ func libpqParameters(text string, jdbc bool) ([]string, error) {
 		case "ssl":
 			ssl = cmp.Or(strings.ToLower(value), "true")
 			continue
-		case "sslmode":
-			sslmode = strings.ToLower(value)
+		case "sslmode", "sslMode":
+			sslmode = strings.ReplaceAll(strings.ToLower(value), "_", "-") // R2DBC writes VERIFY_FULL
 			continue
+		case "connectTimeout":
+			if r2dbc { // an ISO 8601 duration; the relay has its own timeout
+				continue
+			}
 		case "sslfactory": // JDBC
 			factory = value
 			continue
@@ -92,9 +117,12 @@ func libpqParameters(text string, jdbc bool) ([]string, error) {
 			if jdbc { // its driver decodes a plus sign as a space
 				value = strings.ReplaceAll(value, "+", "%20")
 			}
+			if r2dbc && value != "" { // name=value;name=value
+				value = "-c%20" + strings.NewReplacer(";", "%20-c%20", "%3B", "%20-c%20", "%20", "%5C%20").Replace(value)
+			}
 		case "targetServerType":
 			name = "target_session_attrs"
-			value = serverTypes[value]
+			value = cmp.Or(serverTypes[value], serverTypes[strings.ToLower(value)])
 			if value == "" {
 				return nil, errors.New("DATABASE_URL cannot be read: targetServerType has an invalid value: use primary")
 			}
@@ -103,7 +131,11 @@ func libpqParameters(text string, jdbc bool) ([]string, error) {
 		pairs = append(pairs, cmp.Or(libpqSpellings[name], name)+"="+strings.ReplaceAll(value, "=", "%3D"))
 	}
 
-	mode := libpqSSLMode(ssl, sslmode, jdbc)
+	mode := libpqSSLMode(ssl, sslmode, jdbc || r2dbc)
+	if tlsScheme.MatchString(prefix) && slices.Contains(optionalTLS, mode) {
+		mode = "verify-full"
+	}
+
 	switch factory {
 	case "", "org.postgresql.ssl.LibPQFactory", "org.postgresql.ssl.jdbc4.LibPQFactory":
 	case "org.postgresql.ssl.DefaultJavaSSLFactory": // verifies the certificate in every mode
@@ -127,11 +159,12 @@ func libpqParameters(text string, jdbc bool) ([]string, error) {
 
 // libpqSSLMode combines a URL's ssl and sslmode, either of which may be empty, so that the relay
 // checks at least what the URL's own driver does. It passes an invalid value on, for pgx to reject.
-func libpqSSLMode(ssl, sslmode string, jdbc bool) string {
+// java selects the rules of JDBC and R2DBC.
+func libpqSSLMode(ssl, sslmode string, java bool) string {
 	switch {
-	case jdbc && (sslmode != "" || ssl == "false"):
+	case java && (sslmode != "" || ssl == "false"):
 		ssl = ""
-	case jdbc && ssl == "true":
+	case java && ssl == "true":
 		ssl = "verify-full"
 	}
 

@@ -52,6 +52,18 @@ func TestReusedURLNeverWeakensTLS(t *testing.T) {
 		"postgres://h/shop?sslmode=disable&ssl=true":            "require",
 		"postgresql+asyncpg://h/shop?ssl=verify-ca":             "verify-ca",
 
+		"ecto://h/shop?ssl=true":                                "require",
+		"postgresql+ssl://h/shop":                               "verify-full",
+		"postgres://h/shop?uselibpqcompat=true&sslmode=require": "require",
+		"r2dbc:postgresql://h/shop":                             "prefer",
+		"r2dbc:postgresql://h/shop?ssl=true":                    "verify-full",
+		"r2dbc:postgresql://h/shop?sslMode=VERIFY_FULL":         "verify-full",
+		"r2dbc:postgresql://h/shop?sslMode=verify-ca":           "verify-ca",
+		"r2dbcs:postgresql://h/shop":                            "verify-full",
+		"r2dbcs:pool:postgres://h/shop?sslMode=disable":         "verify-full",
+		"r2dbcs:postgresql://h/shop?ssl=false":                  "verify-full",
+		"r2dbcs:postgresql://h/shop?sslMode=require":            "require",
+
 		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.LibPQFactory&ssl=true":                    "verify-full",
 		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.DefaultJavaSSLFactory":                    "verify-full",
 		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.DefaultJavaSSLFactory&sslmode=require":    "verify-full",
@@ -275,5 +287,34 @@ func TestSecurityVariablesAreNotIgnored(t *testing.T) {
 	t.Setenv("PGGSSENCMODE", "require")
 	if CheckVariables() == nil {
 		t.Error("PGGSSENCMODE is accepted without DATABASE_URL")
+	}
+}
+
+func TestURLsOfOtherStacks(t *testing.T) {
+	const at = "://app:secret@h:5433/shop"
+	for url, options := range map[string]string{
+		"ecto" + at + "?pool_size=10&timeout=15000&queue_target=50": "",
+		"ecto+postgres" + at:                     "",
+		"postgres" + at + "?uselibpqcompat=true": "",
+		"vertx-reactive:postgresql" + at:         "",
+		"r2dbc:pool:postgresql" + at + "?maxSize=20&connectTimeout=PT5S&applicationName=shop&targetServerType=PRIMARY": "",
+		"r2dbc:postgresql" + at + "?options=lock_timeout=10s;work_mem=8MB":                                             "-c lock_timeout=10s -c work_mem=8MB",
+	} {
+		cfg, err := ParseURL(url)
+		if err != nil {
+			t.Errorf("%s: %v", url, err)
+			continue
+		}
+
+		got := fmt.Sprintf("://%s:%s@%s:%d/%s", cfg.User, cfg.Password, cfg.Host, cfg.Port, cfg.Database)
+		if got != at || cfg.RuntimeParams["options"] != options || len(cfg.RuntimeParams) != min(1, len(options)) {
+			t.Errorf("%s: %s with the settings %v", url, got, cfg.RuntimeParams)
+		}
+	}
+
+	for _, url := range []string{"r2dbc:mysql" + at, "ecto+mysql" + at, "r2dbc:postgresql" + at + "?sslMode=tunnel"} {
+		if _, err := ParseURL(url); err == nil {
+			t.Errorf("%s is accepted", url)
+		}
 	}
 }

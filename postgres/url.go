@@ -18,8 +18,9 @@ import (
 )
 
 var (
-	// scheme matches PostgreSQL URL schemes, including those of JDBC, SQLAlchemy and Django.
-	scheme = regexp.MustCompile(`^(?i)(?:jdbc:)?(?:postgres|postgresql|postgis|pgsql|psql)(?:\+\w+)?://`)
+	// scheme matches PostgreSQL URL schemes, including those of JDBC, R2DBC, Quarkus, SQLAlchemy, Django and Ecto.
+	scheme = regexp.MustCompile(`^(?i)(?:(?:jdbc:|vertx-reactive:|ecto\+)?(?:postgres|postgresql|postgis|pgsql|psql)(?:\+\w+)?` +
+		`|r2dbcs?:(?:pool:)?(?:postgres|postgresql)(?::failover)?|ecto)://`)
 
 	// server matches the part of a URL after the credentials: hosts, database and parameters. It
 	// allows @ only in parameter values, so it does not match the tail of an unescaped password.
@@ -103,7 +104,7 @@ func parseConnString(text string) (*pgx.ConnConfig, error) {
 	}
 
 	where, parameters, _ := strings.Cut(at, "?")
-	pairs, err := libpqParameters(parameters, strings.HasPrefix(strings.ToLower(prefix), "jdbc:"))
+	pairs, err := libpqParameters(parameters, strings.ToLower(prefix))
 	if err != nil {
 		return nil, err
 	}

@@ -33,7 +33,7 @@ func New(o Options) (*Relay, error) {
 	if errs := append(o.Relay.Validate(), o.Relay.CheckMessages(o.Replication.MessagePrefix)...); len(errs) > 0 {
 		return nil, errors.Join(errs...)
 	}
-	if err := o.Kafka.Schemas.CheckFormat(o.Router.Format); err != nil {
+	if err := errors.Join(o.Kafka.Schemas.CheckFormat(o.Router.Format), o.Router.CheckTopicColumn(o.Outbox.Columns.Topic)); err != nil {
 		return nil, err
 	}
 

@@ -3,6 +3,7 @@ package router
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"walrelay/outbox/identity"
@@ -75,6 +76,22 @@ func (c *Config) Validate() []error {
 
 	errs = append(errs, r.configure(c)...)
 	return errs
+}
+
+// CheckTopicColumn rejects a ROUTER_TOPIC that adds something to the topic column, which OUTBOX_COLUMN_TOPIC names.
+// A row that fills that column bypasses the template, and any other row cannot fill the placeholder.
+func (c *Config) CheckTopicColumn(column string) error {
+	tmpl, err := new(Router).parseTopic(c)
+	if err != nil || len(tmpl) == 1 || c.Format == formatDebezium { // Validate reports the error, and Debezium's format ignores the column
+		return nil
+	}
+
+	if !slices.ContainsFunc(tmpl, func(p part) bool { return p.column > 0 && string(p.name) == column }) {
+		return nil
+	}
+
+	return fmt.Errorf("ROUTER_TOPIC: %s would never apply, because a row that has a value in %s goes to exactly that topic: "+
+		"set OUTBOX_COLUMN_TOPIC=- to apply the template, or ROUTER_TOPIC={%s} to use the rows' topics unchanged", clip(c.Topic), clip(column), column)
 }
 
 // configure applies all settings except the topic template and defaults that need the service name.

@@ -7,10 +7,12 @@ import (
 	"io"
 	"os"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
+	"walrelay/postgres"
 )
 
 // ExitStatus returns the result of a command that has already printed whether it passed.
@@ -59,6 +61,13 @@ func PrintError(cmd *cobra.Command, err error, stderr io.Writer) {
 		fmt.Fprintf(stderr, "walrelay: %v\n", err)
 	default:
 		fmt.Fprintf(stderr, "walrelay: %s\n", printer.FoldList(stderr, WithHints(cmd, err.Error())))
+	}
+
+	// Most commands print no warnings about the settings, but these may be the cause.
+	if errors.As(err, new(*pgconn.ConnectError)) || postgres.IsAuthenticationFailure(err) {
+		for _, warning := range config.UnreadDatabaseVariables(os.Environ()) {
+			fmt.Fprintln(stderr, "walrelay:", warning)
+		}
 	}
 }
 
