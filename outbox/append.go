@@ -58,6 +58,9 @@ type SQLTx interface {
 
 // NewAppender returns an Appender for the table that cfg describes. Empty fields have the relay's
 // defaults. Each status column in cfg.Pending is set to its first value.
+//
+// The event id, aggregate type, aggregate id, event type and payload each need a column of their
+// own, so NewAppender refuses "-" and column.field for them.
 func NewAppender(cfg Config) (*Appender, error) {
 	defaults := env.Options{Environment: map[string]string{}, SetDefaultsForZeroValuesOnly: true}
 	if err := env.ParseWithOptions(&cfg, defaults); err != nil {
@@ -70,6 +73,10 @@ func NewAppender(cfg Config) (*Appender, error) {
 	}
 
 	a := &Appender{&appenderConfig{table: table, columns: cfg.Columns}}
+	if err := a.checkRequiredColumns(); err != nil {
+		return nil, err
+	}
+
 	pending, err := rowstatus.Parse(cfg.Pending)
 	if err != nil {
 		return nil, fmt.Errorf("OUTBOX_PENDING: %w", err)
@@ -117,7 +124,7 @@ func (a *Appender) AppendSQL(ctx context.Context, tx SQLTx, d Draft) (EventID, e
 }
 
 func (a *Appender) append(ctx context.Context, d Draft, exec func(query string, args []any) error) (EventID, error) {
-	row, id, err := a.row(d, a.trace(ctx))
+	row, id, err := a.tableRow(d, a.trace(ctx))
 	if err != nil {
 		return EventID{}, fmt.Errorf("append event %q: %w", d.EventType, err)
 	}

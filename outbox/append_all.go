@@ -133,7 +133,7 @@ func (a *Appender) rows(ctx context.Context, drafts []Draft) ([]fields, []EventI
 	trace := a.trace(ctx)
 	for i, d := range drafts {
 		var err error
-		rows[i], ids[i], err = a.row(d, trace)
+		rows[i], ids[i], err = a.tableRow(d, trace)
 		if err != nil {
 			return nil, nil, fmt.Errorf("append event %d of %d, %q: %w", i+1, len(drafts), d.EventType, err)
 		}

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -24,6 +26,44 @@ const (
 func (a *Appender) names() [len(fields{})]string {
 	c := &a.columns
 	return [...]string{c.EventID, c.AggregateType, c.AggregateID, c.EventType, c.Payload, c.Headers, c.PartitionKey, c.Topic}
+}
+
+// fieldNames has the names in Columns of the values of fields.
+var fieldNames = [len(fields{})]string{"EventID", "AggregateType", "AggregateID", "EventType", "Payload", "Headers", "PartitionKey", "Topic"}
+
+// isColumn reports whether a mapping is a whole column, and neither "-" nor a field of a JSON column.
+func isColumn(mapping string) bool { return mapping != "-" && !strings.Contains(mapping, ".") }
+
+// checkRequiredColumns rejects the mappings that the relay can read, but with which every INSERT would fail.
+func (a *Appender) checkRequiredColumns() error {
+	names := a.names()
+	for i, name := range names[:payloadField+1] {
+		if !isColumn(name) {
+			return fmt.Errorf("Columns.%s is %q, but an Appender needs a column for that value: add one to the table, or write the rows with your own INSERT",
+				fieldNames[i], name)
+		}
+		if first := slices.Index(names[:], name); first < i {
+			return fmt.Errorf("Columns.%s and Columns.%s are both %q, but an Appender needs a column for each", fieldNames[first], fieldNames[i], name)
+		}
+	}
+	return nil
+}
+
+// tableRow is row for an INSERT, which also needs a column for each optional value that is set.
+func (a *Appender) tableRow(d Draft, trace map[string]string) (fields, EventID, error) {
+	row, id, err := a.row(d, trace)
+	if err != nil {
+		return row, id, err
+	}
+
+	names := a.names()
+	for i := payloadField + 1; i < len(row); i++ {
+		if row[i] != nil && !isColumn(names[i]) {
+			return row, id, fmt.Errorf("the event has a value for Columns.%s, but %q is not a column", fieldNames[i], names[i])
+		}
+	}
+
+	return row, id, nil
 }
 
 // row validates and encodes a draft. An error here does not abort the caller's transaction.

@@ -138,3 +138,40 @@ func TestNewEventID(t *testing.T) {
 		t.Errorf("%s is not after %s", later, s)
 	}
 }
+
+func TestNewAppenderRejectsMappingsThatItCannotWrite(t *testing.T) {
+	for columns, want := range map[Columns]string{
+		{EventID: "-"}:                             `Columns.EventID is "-"`,
+		{AggregateType: "-"}:                       `Columns.AggregateType is "-"`,
+		{AggregateID: "payload.id"}:                `Columns.AggregateID is "payload.id"`,
+		{EventType: "-"}:                           `Columns.EventType is "-"`,
+		{Payload: "data.body"}:                     `Columns.Payload is "data.body"`,
+		{AggregateType: "type", EventType: "type"}: `Columns.AggregateType and Columns.EventType are both "type"`,
+	} {
+		if _, err := NewAppender(Config{Columns: columns}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("error %v, want %s", err, want)
+		}
+	}
+}
+
+// The error comes before any statement, which would abort the caller's transaction.
+func TestOptionalValueWithoutAColumn(t *testing.T) {
+	a, err := NewAppender(Config{Columns: Columns{Topic: "-"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	d := Draft{AggregateType: "Order", AggregateID: "42", EventType: "OrderCreated"}
+	if _, _, err := a.tableRow(d, nil); err != nil {
+		t.Errorf("without a topic: %v", err)
+	}
+
+	d.Topic = "orders"
+	_, one := a.Append(t.Context(), nil, d)
+	_, all := a.AppendAll(t.Context(), nil, []Draft{d})
+	for _, err := range []error{one, all} {
+		if err == nil || !strings.Contains(err.Error(), `Columns.Topic, but "-" is not a column`) {
+			t.Errorf("with a topic: %v", err)
+		}
+	}
+}
