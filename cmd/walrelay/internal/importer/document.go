@@ -118,7 +118,7 @@ func (f *File) addListing(root object) error {
 	for _, name := range slices.Sorted(maps.Keys(root)) {
 		config := child(root[name], "info", "config")
 		class, _ := config["connector.class"].(string)
-		if !isClass(class, connectorClass) || !strings.Contains(fmt.Sprint(config), "EventRouter") {
+		if !isPostgresConnector(class) || !strings.Contains(fmt.Sprint(config), "EventRouter") {
 			f.skipped = append(f.skipped, name)
 		} else if err := f.addObject(object{"name": name}, config); err != nil {
 			return err

@@ -107,7 +107,7 @@ func (r *Result) checkSlots(connectors []*propertySet) {
 		slot := cmp.Or(c.peek("slot.name"), "debezium")
 		if key := [2]string{address(c), slot}; seen[key] {
 			r.problem("Several connectors use slot %s: keep only the one that runs.", slot)
-		} else if isClass(c.peek("connector.class"), connectorClass) {
+		} else if isPostgresConnector(c.peek("connector.class")) {
 			seen[key] = true
 		}
 	}
@@ -125,10 +125,14 @@ func baseSettings() settings {
 
 func (t *translation) translate(ctx context.Context, conn *pgx.Conn) error {
 	c := t.connector
-	if class := c.use("connector.class", "", "RELAY_MODE"); !isClass(class, connectorClass) {
+	if class := c.use("connector.class", "", "RELAY_MODE"); !isPostgresConnector(class) {
 		c.refuse("connector.class", "walrelay replaces only Debezium's PostgreSQL connector: keep this one, and remove it from the file")
 		c.classifyRest("", notNeeded, "belongs to an unsupported connector")
 		return nil
+	}
+
+	if isConfluentCloud(c.peek("connector.class")) {
+		t.expandConfluentCloud()
 	}
 
 	if conn != nil {
@@ -247,7 +251,7 @@ func (t *translation) validate(p *pipeline) {
 		if value := p.settings[name]; strings.ContainsFunc(value, isUnprintable) {
 			t.result.problem("%s would contain a control character, which an environment file cannot hold.", name)
 			delete(p.settings, name)
-		} else if name != "DATABASE_URL" && !strings.HasPrefix(name, "KAFKA_SASL") && !strings.HasPrefix(name, "KAFKA_TLS_") {
+		} else if name != "DATABASE_URL" && !isSASLAddress(name, value) && !strings.HasPrefix(name, "KAFKA_SASL") && !strings.HasPrefix(name, "KAFKA_TLS_") {
 			environ = append(environ, name+"="+value)
 		}
 	}
@@ -257,6 +261,15 @@ func (t *translation) validate(p *pipeline) {
 	for _, problem := range problems {
 		t.result.problem("%v", problem)
 	}
+}
+
+// isSASLAddress reports whether a setting is valid only together with the credentials.
+func isSASLAddress(name, value string) bool {
+	return name == "KAFKA_BROKERS" && strings.Contains(strings.ToUpper(value), "SASL_")
+}
+
+func isPostgresConnector(class string) bool {
+	return isClass(class, connectorClass) || isConfluentCloud(class)
 }
 
 // isClass reports whether name is the Java class, or the simple name that Connect accepts for it.

@@ -9,6 +9,7 @@ import (
 var (
 	connectionOption = regexp.MustCompile(`^(bootstrap\.servers$|security\.protocol$|sasl\.|ssl\.)`)
 	listenerPrefix   = regexp.MustCompile(`\w+://`)
+	securePrefix     = regexp.MustCompile(`(?i)\b(SSL|SASL_SSL|SASL_PLAINTEXT)://`)
 	plainSerializer  = regexp.MustCompile(`^org\.apache\.kafka\.common\.serialization\.(String|ByteArray)Serializer$`)
 
 	tracingInterceptor = regexp.MustCompile(`^io\.debezium\.(transforms\.)?tracing\.DebeziumTracingProducerInterceptor$`)
@@ -33,8 +34,16 @@ func (t *translation) producerOptions() *propertySet {
 
 func (t *translation) translateKafka() {
 	options := t.producerOptions()
-	t.common["KAFKA_BROKERS"] = listenerPrefix.ReplaceAllString(t.connectionValue(options, "bootstrap.servers", "KAFKA_BROKERS"), "")
-	if t.common["KAFKA_BROKERS"] == "" {
+
+	// The Java producer ignores the scheme. It is kept only as the sole sign that the worker uses TLS or SASL.
+	brokers := t.connectionValue(options, "bootstrap.servers", "KAFKA_BROKERS")
+	isProtocolKnown := t.worker != nil || t.connector.server || options.has("security.protocol")
+	if isProtocolKnown || !securePrefix.MatchString(brokers) {
+		brokers = listenerPrefix.ReplaceAllString(brokers, "")
+	}
+
+	t.common["KAFKA_BROKERS"] = brokers
+	if brokers == "" {
 		t.result.note("Set KAFKA_BROKERS, and any KAFKA_TLS and KAFKA_SASL variables.")
 	}
 

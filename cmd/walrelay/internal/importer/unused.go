@@ -83,17 +83,24 @@ func (t *translation) classifyByRule(key, name string, rules []rule) {
 		return
 	}
 
+	if !c.applyRules(key, name, rules) {
+		c.refuse(key, "has no known equivalent: remove it from the file if it does not affect the records")
+	}
+}
+
+// applyRules classifies a property by the first rule that matches name, and reports whether there is one.
+func (s *propertySet) applyRules(key, name string, rules []rule) bool {
 	matches := func(pattern string) bool {
 		pattern, value, withValue := strings.Cut(pattern, "=")
 		matched, _ := path.Match(pattern, name) // the patterns are valid
-		return matched && (!withValue || strings.EqualFold(value, c.peek(key)))
+		return matched && (!withValue || strings.EqualFold(value, s.peek(key)))
 	}
 	for _, r := range rules {
 		if slices.ContainsFunc(strings.Fields(r.patterns), matches) {
-			c.classify(key, r.status, r.detail)
-			return
+			s.classify(key, r.status, r.detail)
+			return true
 		}
 	}
 
-	c.refuse(key, "has no known equivalent: remove it from the file if it does not affect the records")
+	return false
 }
