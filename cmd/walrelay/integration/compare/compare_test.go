@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/compare"
@@ -131,6 +132,12 @@ func TestMissingPrivileges(t *testing.T) {
 	if code := b.Code(t); code != 0 || !strings.Contains(b.Log(), "wal was skipped: the DATABASE_URL role lacks the REPLICATION attribute") {
 		t.Errorf("exit code %d:\n%s", code, b.Log())
 	}
+
+	f.DB.Exec(t, "ALTER ROLE "+role+" REPLICATION; GRANT CREATE ON DATABASE "+f.DB.Name+" TO "+role)
+	b = fixture.Command(t, env, "compare", "--for", "1s", "--modes", "wal")
+	if code := b.Code(t); code != 0 {
+		t.Errorf("with the printed grants, exit code %d:\n%s", code, b.Log())
+	}
 	requireCleanup(t, f)
 }
 
@@ -168,6 +175,48 @@ func requireCleanup(t *testing.T, f *fixture.Fixture) {
 		case <-limit:
 			t.Fatalf("%d topics are left", left)
 		case <-time.After(20 * time.Millisecond):
+		}
+	}
+}
+
+// One run reports all missing privileges and ACLs, each on a line that can be pasted.
+func TestPreflightListsEverything(t *testing.T) {
+	kafka, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(), kfake.User("PLAIN", "relay", "secret"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer kafka.Close()
+
+	f := fixture.New(t, fixture.Bare())
+	role := f.Slot + "_preflight"
+	f.DB.Exec(t, "CREATE ROLE "+role+" LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+	defer func() { f.DB.Exec(t, "DROP ROLE "+role) }()
+
+	u, err := url.Parse(f.DB.URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	u.User = url.User(role)
+	broker := kafka.ListenAddrs()[0]
+	b := fixture.Command(t, append(environ(f), "DATABASE_URL="+u.String(), "KAFKA_BROKERS=SASL_PLAINTEXT://"+broker, "RELAY_DELIVERY=exactly-once",
+		"KAFKA_SASL_MECHANISM=PLAIN", "KAFKA_SASL_USERNAME=relay", "KAFKA_SASL_PASSWORD=secret"), "compare")
+	if code := b.Code(t); code != 1 || strings.Contains(b.Log(), "baseline") {
+		t.Errorf("exit code %d:\n%s", code, b.Log())
+	}
+
+	allow := "kafka-acls.sh --bootstrap-server " + broker + " --add --allow-principal User:relay "
+	for _, want := range []string{
+		`GRANT CREATE ON SCHEMA "public" TO "` + role + `";`,
+		`GRANT CREATE ON DATABASE "` + f.DB.Name + `" TO "` + role + `";`,
+		`ALTER ROLE "` + role + `" REPLICATION;`,
+		allow + "--resource-pattern-type prefixed --topic walrelay.compare. " +
+			"--operation Create --operation Write --operation Read --operation Describe --operation Delete",
+		allow + "--topic walrelay.checkpoints --operation Create --operation Write --operation Read --operation Describe",
+		allow + "--resource-pattern-type prefixed --transactional-id walrelay --operation Write --operation Describe",
+	} {
+		if !strings.Contains(b.Log(), want+"\n") {
+			t.Errorf("the output lacks %s:\n%s", want, b.Log())
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/postgres"
 	"walrelay/sink"
@@ -51,4 +52,11 @@ func KafkaClient(kafka sink.Config, log *slog.Logger, further ...kgo.Opt) (*kgo.
 		return nil, err
 	}
 	return seeds.NewClient(append(opts, kgo.SeedBrokers(kafka.Brokers...), kgo.ClientID(kafka.ClientID), kgo.DisableClientMetrics()), further...)
+}
+
+// AllowCommand returns the command that allows the relay's user operations on a resource, such as "--topic orders".
+func AllowCommand(kafka sink.Config, resource string, operations ...string) string {
+	user := cmp.Or(kafka.SASL.Username, "NAME") // without one, the broker derives the principal from a certificate or token
+	return fmt.Sprintf("kafka-acls.sh --bootstrap-server %s --add --allow-principal %s %s --operation %s",
+		strings.Join(kafka.Brokers, ","), printer.ShellWord("User:"+user), resource, strings.Join(operations, " --operation "))
 }

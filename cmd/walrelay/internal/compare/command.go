@@ -24,6 +24,7 @@ import (
 	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/config"
 	"walrelay/internal/localdev"
+	"walrelay/relay"
 	"walrelay/runner"
 	"walrelay/runner/control"
 )
@@ -48,10 +49,14 @@ func Command() *cobra.Command {
 		Long: `Sends the same load through each mode (wal, polling+notify, polling). Reports the latency from commit
 to consumer, its breakdown by pipeline stage, and the cost to the database and the relay.
 
-The command creates a temporary table, topic, slot and publication (walrelay_compare_…) and drops
-them afterwards, even on Ctrl-C. Your outbox is not touched. The DATABASE_URL role must be able to
-create tables. A mode that the server or role does not support is reported and skipped. Relay
+The command creates a temporary table, slot and publication (walrelay_compare_…) and topics
+(walrelay.compare.…), and drops them afterwards, even on Ctrl-C. Your outbox is not touched. Relay
 settings such as POLLING_INTERVAL and KAFKA_LINGER apply to the relay under test.
+
+The DATABASE_URL role needs CREATE on its current schema. The mode wal also needs CREATE on the
+database and the REPLICATION attribute, and is skipped without them. If Kafka has ACLs, the user needs
+Create, Write, Read, Describe and Delete on the topic prefix walrelay.compare. Before it creates
+anything, the command prints the statements and commands that grant whatever is missing.
 
 With --demo, the command starts its own temporary servers.`,
 		Example: `  walrelay compare --demo --for 20s --html report.html
@@ -172,7 +177,8 @@ func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err e
 	}
 
 	f.Database = cfg.Database.URL
-	f.Brokers = strings.Join(cfg.Kafka.Brokers, ",")
+	f.Cluster = cfg.Kafka
+	f.Cluster.Transactional = cfg.Relay.Delivery == relay.ExactlyOnce
 	f.Environ = environ
 	f.PollingInterval = cfg.Polling.Interval
 

@@ -10,25 +10,25 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/internal/localdev/child"
 	"walrelay/postgres"
-	"walrelay/postgres/searchpath"
+	"walrelay/sink"
 	"walrelay/sink/seeds"
 )
 
 // Options configures runModes.
 type Options struct {
-	Database string    // DATABASE_URL; the role must be able to create tables
-	Brokers  string    // KAFKA_BROKERS
-	Kafka    []kgo.Opt // connection options for the consumer and the admin client
-	Servers  string    // description for the report; if empty, the PostgreSQL version
+	Database string      // DATABASE_URL; the role must be able to create tables
+	Cluster  sink.Config // the Kafka settings, which the relay takes from Environ
+	Kafka    []kgo.Opt   // connection options for the consumer and the admin client
+	Servers  string      // description for the report; if empty, the PostgreSQL version
 
 	Rate    int           // events per second
 	For     time.Duration // per mode, excluding the warm-up
@@ -105,15 +105,19 @@ func runModes(ctx context.Context, o Options) (*Report, error) {
 	defer client.Close()
 
 	if err := seeds.Ping(ctx, client); err != nil {
-		return nil, fmt.Errorf("reach Kafka at %s: %w", o.Brokers, err)
+		return nil, fmt.Errorf("reach Kafka at %s: %w", strings.Join(o.Cluster.Brokers, ","), err)
 	}
 
-	schema, server, err := targetSchema(ctx, conn)
+	id := make([]byte, 4)
+	rand.Read(id) // never fails
+	suffix := hex.EncodeToString(id)
+
+	db, err := preflight(ctx, o, conn, client, topicPrefix+suffix)
 	if err != nil {
 		return nil, err
 	}
 	if o.Servers == "" {
-		o.Servers = server
+		o.Servers = db.server
 	}
 
 	r := &Report{
@@ -121,9 +125,7 @@ func runModes(ctx context.Context, o Options) (*Report, error) {
 		Rate: o.Rate, Seconds: o.For.Seconds(), Payload: o.Payload, PerTx: o.PerTx, PollingInterval: o.PollingInterval.String(),
 	}
 
-	id := make([]byte, 4)
-	rand.Read(id) // never fails
-	base := setup{o: o, conn: conn, admin: kadm.NewClient(client), schema: schema, suffix: hex.EncodeToString(id)}
+	base := setup{o: o, conn: conn, admin: kadm.NewClient(client), schema: db.schema, suffix: suffix, noWAL: db.noWAL}
 
 	o.logf("baseline: the writers alone")
 	r.Baseline, err = base.measure(ctx, nil)
@@ -153,27 +155,6 @@ func runModes(ctx context.Context, o Options) (*Report, error) {
 
 	r.conclude()
 	return r, nil
-}
-
-// targetSchema returns the schema for the temporary tables and the server version. It fails if the
-// role cannot create tables there.
-func targetSchema(ctx context.Context, conn *pgx.Conn) (schema, server string, err error) {
-	var allowed *bool
-	var found *string
-	var user string
-	err = conn.QueryRow(ctx, searchpath.WithUserPath(`SELECT current_schema(), has_schema_privilege(current_schema(), 'CREATE'), `+
-		`current_user::text, 'PostgreSQL ' || split_part(current_setting('server_version'), ' ', 1)`)).
-		Scan(&found, &allowed, &user, &server)
-	switch {
-	case err != nil:
-		return "", "", fmt.Errorf("query the current schema: %w", err)
-	case found == nil:
-		return "", "", fmt.Errorf("no schema in search_path exists: add one to DATABASE_URL, for example ?search_path=public")
-	case !*allowed:
-		return "", "", fmt.Errorf("role %q lacks the CREATE privilege on schema %q, which compare needs for its tables:%sor use another role in DATABASE_URL",
-			user, *found, postgres.ShowSQL("GRANT CREATE ON SCHEMA %s TO %s", postgres.Ident(*found), postgres.Ident(user)))
-	}
-	return *found, server, nil
 }
 
 // unavailableError reports that the server or the role does not support a mode.

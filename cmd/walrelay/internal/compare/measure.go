@@ -35,6 +35,7 @@ type setup struct {
 	admin  *kadm.Client
 	schema string
 	suffix string // makes object names unique
+	noWAL  string // why the mode wal cannot be measured, or ""
 }
 
 // measurement measures one mode or, if mode is nil, the baseline without a relay.
@@ -84,7 +85,7 @@ func (s setup) measure(ctx context.Context, mode *Mode) (result Result, err erro
 	name := "walrelay_compare_" + s.suffix
 	m := &measurement{setup: s, mode: mode, table: outbox.Table{Schema: s.schema, Name: name}, slot: name, pad: padding(s.o.Payload), journal: newJournal()}
 	if mode != nil {
-		m.topic = "walrelay.compare." + s.suffix + "." + strings.ReplaceAll(mode.Name, "+", "-")
+		m.topic = topicPrefix + s.suffix + "." + strings.ReplaceAll(mode.Name, "+", "-")
 	}
 	defer func() { err = errors.Join(err, m.drop(context.WithoutCancel(ctx))) }()
 
@@ -109,10 +110,8 @@ func (m *measurement) create(ctx context.Context) error {
 	}
 
 	wanted := map[string]bool{"0001_outbox": true, "0002_publication": m.mode != nil && m.mode.slot, "0003_notify": m.mode != nil && m.mode.notify}
-	if wanted["0002_publication"] {
-		if err := m.streamable(ctx); err != nil {
-			return err
-		}
+	if wanted["0002_publication"] && m.setup.noWAL != "" {
+		return &unavailableError{m.setup.noWAL}
 	}
 
 	for _, f := range files {
@@ -138,26 +137,6 @@ func (m *measurement) create(ctx context.Context) error {
 	}
 
 	m.replicas = created.ReplicationFactor
-	return nil
-}
-
-// streamable returns an unavailableError if logical replication cannot be used.
-func (m *measurement) streamable(ctx context.Context) error {
-	var level string
-	var version int
-	var allowed bool
-	err := m.setup.conn.QueryRow(ctx,
-		`SELECT current_setting('server_version_num')::int, current_setting('wal_level'),
-		rolreplication OR rolsuper OR (SELECT coalesce(bool_or(pg_has_role(oid, 'MEMBER')), false)
-		FROM pg_roles WHERE rolname = 'rds_replication') FROM pg_roles WHERE rolname = current_user`).Scan(&version, &level, &allowed)
-	switch {
-	case err != nil:
-		return fmt.Errorf("check for logical replication: %w", err)
-	case !postgres.SupportsLogicalDecoding(version, level):
-		return &unavailableError{"wal_level is " + level + ", not logical"}
-	case !allowed:
-		return &unavailableError{"the DATABASE_URL role lacks the REPLICATION attribute"}
-	}
 	return nil
 }
 
@@ -281,7 +260,7 @@ func (m *measurement) start() (*child.Process, *os.File, error) {
 	cmd.ExtraFiles = []*os.File{write}
 	cmd.Stdout, cmd.Stderr = nil, &m.log
 	cmd.Env = append(append(slices.DeleteFunc(slices.Clone(m.setup.o.Environ), isOutboxSetting),
-		"DATABASE_URL="+m.setup.o.Database, "DATABASE_URL_FILE=", "KAFKA_BROKERS="+m.setup.o.Brokers, "OUTBOX_TABLE="+m.table.String(),
+		"DATABASE_URL="+m.setup.o.Database, "DATABASE_URL_FILE=", "OUTBOX_TABLE="+m.table.String(),
 		"REPLICATION_SLOT="+m.slot, "REPLICATION_PUBLICATION="+m.slot, "ROUTER_TOPIC="+m.topic,
 		"RELAY_AFTER_PUBLISH=mark", "HTTP_ADDR=off", "LOG_LEVEL=warn", "LOG_FORMAT=text"), m.mode.env...)
 
@@ -386,13 +365,13 @@ func (m *measurement) warm(ctx context.Context, p *child.Process) error {
 	return m.awaitConsumed(ctx, p)
 }
 
-// awaitSlot waits until the relay streams. pg_replication_slots.active does not prove that, because
-// it is also true while the slot is being created.
+// awaitSlot waits until the relay's slot has a start position. The slot is also active while it is being
+// created, and pg_stat_replication shows a walsender's state only to pg_read_all_stats.
 func (m *measurement) awaitSlot(ctx context.Context, p *child.Process) error {
 	for {
 		var active bool
-		if err := m.setup.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid
-			WHERE slot_name = $1 AND state IN ('catchup', 'streaming'))`, m.slot).Scan(&active); err != nil {
+		if err := m.setup.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots
+			WHERE slot_name = $1 AND active AND confirmed_flush_lsn IS NOT NULL)`, m.slot).Scan(&active); err != nil {
 			return fmt.Errorf("query the slot: %w", err)
 		}
 		if active {

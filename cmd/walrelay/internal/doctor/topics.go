@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/sink"
 	"walrelay/sink/kafkameta"
@@ -282,10 +283,5 @@ func (c *cluster) grant(topic string, operations ...string) Step {
 }
 
 func (c *cluster) allow(resource string, operations ...string) Step {
-	user := "User:" + c.cfg.Kafka.SASL.Username
-	if c.cfg.Kafka.SASL.Username == "" {
-		user = "User:NAME" // the broker derives the principal from a certificate or token
-	}
-	return shell("kafka-acls.sh --bootstrap-server %s --add --allow-principal %s %s --operation %s",
-		c.servers(), printer.ShellWord(user), resource, strings.Join(operations, " --operation "))
+	return shell("%s", cli.AllowCommand(c.cfg.Kafka, resource, operations...))
 }
