@@ -54,6 +54,18 @@ groups:
           description: 'For the cause and the remaining headroom, run: walrelay status'
           runbook: docs/operate/runbook.md#outboxslotfillsdisk
 
+      - alert: OutboxSlotUnattended
+        # Optional: it needs postgres_exporter, and so works while no relay runs. Change the pattern if REPLICATION_SLOT has another prefix.
+        expr: |
+          max by (namespace, job, instance, database, slot_name) (
+            pg_replication_slots_pg_wal_lsn_diff{slot_name=~"walrelay.*"} and pg_replication_slots_active == 0) > 1e9
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'No relay reads the replication slot {{ $labels.slot_name }} of database {{ $labels.database }}, which retains {{ $value | humanize1024 }}B of WAL'
+          description: 'Start a relay, or drop the slot if the relay was removed. For the state of the slot, run: walrelay doctor'
+          runbook: docs/operate/runbook.md#outboxslotunattended
+
       - alert: OutboxWALGap
         expr: time() - max by (namespace, job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="incomplete"}) < 86400
         labels: {severity: critical}

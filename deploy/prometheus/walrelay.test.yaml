@@ -488,3 +488,18 @@ tests:
         exp_samples:
           - {labels: '{job="pooled"}', value: 47} # every minute from the 6th to the 52nd
           - {labels: '{job="fixed"}', value: 10}
+
+  - name: postgres_exporter shows a slot of ours that nobody reads and that retains much WAL
+    interval: 1m
+    input_series:
+      - {series: 'pg_replication_slots_active{job="pg",database="shop",slot_name="walrelay_1of2"}', values: '0x10 1x5'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",database="shop",slot_name="walrelay_1of2"}', values: '2000000000x16'}
+      - {series: 'pg_replication_slots_active{job="pg",database="shop",slot_name="walrelay_2of2"}', values: '0x16'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",database="shop",slot_name="walrelay_2of2"}', values: '1000000x16'}
+      - {series: 'pg_replication_slots_active{job="pg",database="shop",slot_name="other"}', values: '0x16'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",database="shop",slot_name="other"}', values: '2000000000x16'}
+    promql_expr_test:
+      - eval_time: 16m
+        expr: sum by (slot_name) (count_over_time(ALERTS{alertname="OutboxSlotUnattended",alertstate="firing"}[16m]))
+        exp_samples:
+          - {labels: '{slot_name="walrelay_1of2"}', value: 6} # from the 5th minute until a relay reads it again

@@ -53,6 +53,7 @@ func incidents() map[string]func(*incident) {
 		"relays-die": relaysDie, "slot-dropped": slotDropped, "events-lost": eventsLost, "unsafe-kafka": unsafeKafka,
 		"no-table": noTable, "table-dropped": tableDropped, "retention-denied": retentionDenied, "no-partitions": noPartitions,
 		"polls-with-old-slot": pollsWithOldSlot, "locked-row": lockedRow, "ignored-rows": ignoredRows, "stray-relay": strayRelay,
+		"unattended-slot": unattendedSlot,
 	}
 }
 
