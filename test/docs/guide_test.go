@@ -169,6 +169,7 @@ func (r *reader) direct(where, directive string) {
 	case "removed":
 		left := r.shop.Text(r.t, `SELECT string_agg(name, ' ') FROM (SELECT slot_name::text FROM pg_replication_slots WHERE database = 'shop'
 			UNION ALL SELECT pubname FROM pg_publication UNION ALL SELECT rolname FROM pg_roles WHERE rolname = 'walrelay'
+			UNION ALL SELECT proname FROM pg_proc WHERE proname ~ '^(outbox|walrelay)'
 			UNION ALL SELECT relname FROM pg_class WHERE relname ~ '^(outbox|walrelay)') objects (name)`)
 		if left != "" {
 			r.t.Errorf("%s: these objects remain: %s", where, left)
