@@ -75,7 +75,7 @@ func (c Config) checkScheme(name string) error {
 	scheme, known := brokerSchemes[strings.ToLower(name)]
 	switch {
 	case !known:
-		return errors.New("the scheme is not one of Kafka's security protocols: write host:port, and set KAFKA_TLS and KAFKA_SASL_MECHANISM if the listener needs them")
+		return errors.New("the scheme is not one of Kafka's security protocols: write host:port, and set KAFKA_TLS and KAFKA_SASL_MECHANISM as needed")
 	case scheme.unencrypted && c.TLS.Enabled:
 		return errors.New("the scheme means no TLS, but KAFKA_TLS or another address asks for it: use the broker's TLS port without this scheme, or disable TLS")
 	case scheme.sasl && c.SASL.Mechanism == "":
