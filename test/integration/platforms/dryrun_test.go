@@ -86,6 +86,11 @@ func TestWhichErrorsOfTheDryRunStopTheRelay(t *testing.T) {
 		{name: "a pending row is between published ones", want: "frozen",
 			sql: pendingRow + "INSERT INTO outbox (status) SELECT 'DONE' FROM generate_series(1, 1500); " + guardSQL("true", "RAISE 'frozen'")},
 		{name: "the status fails its check", sql: statusIsNeverSent, want: "known_status"},
+		{name: "the status fails a check that also reads another column", want: "known_status",
+			sql: "ALTER TABLE outbox ADD CONSTRAINT known_status CHECK (status IN ('NEW', 'DONE') OR status = 'FAILED' AND tenant IS NOT NULL)"},
+		{name: "such a check has a case for each status", want: "known_status",
+			sql: "ALTER TABLE outbox ALTER status TYPE varchar(9), ADD CONSTRAINT known_status " +
+				"CHECK (CASE status WHEN 'NEW' THEN published_at IS NULL WHEN 'DONE' THEN tenant IS NULL ELSE false END)"},
 		{name: "the old row fails another check first", sql: oldRowsLackTenant + statusIsNeverSent + publishedRow, integer: true, want: "known_status"},
 		{name: "the status fails its foreign key", want: "foreign key",
 			sql: "CREATE TABLE other (name text PRIMARY KEY); INSERT INTO other VALUES ('DONE'); ALTER TABLE outbox ADD FOREIGN KEY (status) REFERENCES other"},
