@@ -50,10 +50,11 @@ type Decoder struct {
 	zone     *time.Location // for timestamp without time zone
 	rowLimit int
 
-	relation relation            // the outbox; its id is 0 before its first Relation message
-	others   map[uint32]struct{} // ids of the other relations in this stream
-	other    uint32              // the most recently used of others, to avoid a map lookup
-	types    map[uint32]string   // base type names of domains, by OID
+	relation  relation            // the outbox; its id is 0 before its first Relation message
+	others    map[uint32]struct{} // ids of the other relations in this stream
+	other     uint32              // the most recently used of others, to avoid a map lookup
+	described uint32              // see Described
+	types     map[uint32]string   // base type names of domains, by OID
 
 	more    More
 	renamed renamedTable

@@ -100,3 +100,6 @@ func (d *Decoder) MapsNewColumn() bool {
 // RelationID returns the OID of the table into which the current row was inserted. It differs from the outbox's
 // present OID if the table has been replaced since.
 func (d *Decoder) RelationID() uint32 { return d.relation.id }
+
+// Described returns the OID in the last Relation message. That of a partition follows that of its root.
+func (d *Decoder) Described() uint32 { return d.described }

@@ -41,6 +41,7 @@ func (d *Decoder) decodeRelation(msg []byte) error {
 		return wrongSize(msg, len(msg)-len(text))
 	}
 
+	d.described = id
 	if !d.isOutbox(id, named) {
 		if id == d.renamed.oid && d.begin.FinalLSN >= d.renamed.to {
 			d.renamed.seen = true

@@ -253,6 +253,36 @@ func (d *Decoder) HasZeroPublishedAt() bool {
 	return false
 }
 
+// StoredTimes returns the published_at and created_at of the last insert, and whether it has a published_at. It reads a
+// timestamp without a time zone as UTC. A value that is missing or infinite yields the zero time.
+func (d *Decoder) StoredTimes() (published, created time.Time, ok bool) {
+	published, ok = d.storedTime(colPublishedAt)
+	created, _ = d.storedTime(colCreatedAt)
+	return published, created, ok
+}
+
+func (d *Decoder) storedTime(r mapping) (time.Time, bool) {
+	at := &d.relation.mapped[r]
+	if !d.insert || at.slot < 0 {
+		return time.Time{}, false
+	}
+
+	zone := time.UTC
+	if at.typ == typeTimestamptz {
+		zone = nil
+	}
+
+	switch f := d.row[at.slot]; f.form {
+	case formText:
+		t, err := parseTimestamp(f.data, zone)
+		return t, err == nil
+	case formBinary:
+		t, err := binaryTimestamp(f.data)
+		return t, err == nil
+	}
+	return time.Time{}, false
+}
+
 // rowRef builds Event.Ref: the row's key columns in text format, separated by NUL.
 func (d *Decoder) rowRef() []byte {
 	d.ref = d.ref[:0]

@@ -55,6 +55,7 @@ type Anomalies struct {
 
 	warnedRemoved atomic.Bool
 	warnedIgnored atomic.Bool
+	unstored      unstoredRows
 }
 
 // Progress is how far the sources have got.

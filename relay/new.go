@@ -81,7 +81,7 @@ func New(o Options) (*Relay, error) {
 
 	target := o.monitorTarget(&r.source.outbox, r.source.slots)
 	target.Pool = r.host.queries
-	target.OnIgnored = r.source.poll.Shared.CountIgnored
+	target.Shared = r.source.shared
 	if t := o.Internal.Pooled; t != nil {
 		target.Pooled = t.Pool().Len
 	}
@@ -93,6 +93,8 @@ func New(o Options) (*Relay, error) {
 
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,
 		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, IsStandby: r.source.isStandby, Registry: o.Registry, Log: o.Log}
+	tasks.UnstoredIgnored = r.source.shared.UnstoredIgnored
+	tasks.Streamed = r.source.streamed
 	tasks.CopyPool = o.Internal.Queries
 	tasks.RetentionPool = o.Internal.Retention
 

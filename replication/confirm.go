@@ -107,6 +107,10 @@ func (st *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	}
 
 	watermark := st.tracker.Watermark()
+	if err := st.storeIgnored(ctx, conn); err != nil {
+		return err
+	}
+
 	a.idle++
 	if !watermark.SameRows(*a.watermark.Load()) {
 		a.idle = 0

@@ -76,7 +76,9 @@ func (s *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 	if ev != nil && ev.Published {
 		s.warnOfZeroTime()
 		if fault == nil {
-			s.countIgnored(ev)
+			if err := s.noteIgnored(ev); err != nil {
+				return err
+			}
 		}
 	}
 

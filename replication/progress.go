@@ -108,6 +108,10 @@ func (st *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force boo
 // advanceProgress writes the two positions. While the stream replays rows, the tracker's published position is
 // before that of the earlier sessions, which must stay.
 func (st *settling) advanceProgress(ctx context.Context, conn *pgx.Conn, settled, published outbox.Position, durable bool) (advanced bool, err error) {
+	if err := st.storeIgnored(ctx, conn); err != nil {
+		return false, err
+	}
+
 	progress := state.Progress{
 		Settled:   settled,
 		Published: later(st.resume.published, published),

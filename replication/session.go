@@ -112,6 +112,9 @@ type txn struct {
 	begin    decoder.Begin
 	copied   bool            // its rows were published from the table
 	position outbox.Position // of the next Insert message
+
+	described uint32 // the relation of its last Relation message, until fillsNewPartition has examined that
+	movesRows bool   // the result of fillsNewPartition
 }
 
 // shutdown is the state of a graceful end of the session.

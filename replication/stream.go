@@ -331,6 +331,8 @@ func (s *session) handleDecoded(kind decoder.Kind, err error) error {
 		s.wire.Committed(s.txn.begin.CommitTime)
 		s.txn.position.LSN = s.txn.begin.FinalLSN
 		s.txn.position.Ordinal = 0
+		s.txn.described = 0
+		s.txn.movesRows = false
 		s.txn.copied = s.overlap.Covers(&s.txn.begin)
 		s.resume.reached(s.txn.begin.FinalLSN)
 		return s.tracker.Open(s.txn.begin.XID, s.txn.begin.FinalLSN)
@@ -341,6 +343,7 @@ func (s *session) handleDecoded(kind decoder.Kind, err error) error {
 	case decoder.KindCommit:
 		return s.commit(s.decoder.Commit().EndLSN)
 	case decoder.KindRelation:
+		s.txn.described = s.decoder.Described()
 		if s.decoder.Renamed() { // if it has its name back, the next session publishes these rows
 			return errTableRenamed
 		}

@@ -72,7 +72,8 @@ func newSingle(cfg config.Config, o Options) (*Relay, error) {
 	}
 
 	p.relay = r
-	if cfg.HTTP.Addr != config.HTTPOff && trace == nil { // monitoring queries would distort a trace
+	needsSamples := cfg.HTTP.Addr != config.HTTPOff || cfg.Relay.Retention > 0 // they find the ignored rows that retention must keep
+	if needsSamples && trace == nil {                                          // monitoring queries would distort a trace
 		p.monitored = r
 	}
 

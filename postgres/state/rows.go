@@ -32,6 +32,8 @@ const (
 	settingsRow    rowKind = 65793 // Settings and LastLeader, as one JSON object
 	messagesRow    rowKind = 65794 // Messages, as JSON; outbox_emit reads it too
 
+	ignoredRow rowKind = 66048 // Ignored, as JSON
+
 	// Copies of the SlotRecord that earlier releases wrote while its usual row was locked. They are only read.
 	firstSpareRow rowKind = 69632
 	lastSpareRow  rowKind = 73728

@@ -130,7 +130,7 @@ func (t Table) SwitchSharding(ctx context.Context, conn *pgx.Conn, info table.In
 func (t Table) switchStates(ctx context.Context, conn *pgx.Conn, info table.Info, from, to []string, phase Phase) error {
 	// The rows stay, because the relay's role may lack DELETE. Their phase is not Unknown, which would stand for a first start.
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`UPDATE %s SET phase = CASE shard WHEN 0 THEN 'polling' ELSE '' END, snapshot = NULL, until_lsn = NULL
-		WHERE outbox = ANY ($1::text[] || $2::text[]) AND shard >= %d AND shard <> %d`, t.SQLName(), progressRow, shardingRow), from, to)
+		WHERE outbox = ANY ($1::text[] || $2::text[]) AND shard >= %d AND shard NOT IN (%d, %d)`, t.SQLName(), progressRow, shardingRow, ignoredRow), from, to)
 	if err != nil {
 		return err
 	}

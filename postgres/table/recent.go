@@ -31,16 +31,19 @@ func (o *Outbox) idsShowNewest(info Info) bool {
 // freed before them. Of the partitions, it takes the latest that is not empty. The role may read that only through the
 // outbox, so the query also visits the same pages of the others.
 func (o *Outbox) lastPagesSQL(info Info, list string, rows, pages int) string {
-	order := "l.walrelay_ctid DESC"
-	if info.HasColumn(o.Columns.CreatedAt) {
-		order = "l." + postgres.Ident(o.Columns.CreatedAt) + " DESC NULLS LAST, " + order
-	}
-
 	return fmt.Sprintf(`SELECT %s FROM (
   WITH walrelay_tail (part, pages) AS (
     SELECT part, size / current_setting('block_size')::bigint FROM unnest(%s) part, pg_relation_size(part) size WHERE size > 0 ORDER BY part DESC LIMIT 1)
   SELECT *, xmin, ctid AS walrelay_ctid FROM %s WHERE tableoid = (SELECT part FROM walrelay_tail)
     AND ctid >= (SELECT format('(%%s,0)', greatest(0, pages - %d))::tid FROM walrelay_tail)
     AND ctid < (SELECT format('(%%s,0)', pages)::tid FROM walrelay_tail) LIMIT %d) l
-  ORDER BY %s LIMIT %d`, list, TreeSQL(fmt.Sprintf("%d::oid", info.TableOID)), o.Table.SQL(), pages, pages*maxPageRows, order, rows)
+  ORDER BY %s LIMIT %d`, list, TreeSQL(fmt.Sprintf("%d::oid", info.TableOID)), o.Table.SQL(), pages, pages*maxPageRows, o.newestFirstSQL(info), rows)
+}
+
+// newestFirstSQL returns the sort keys for rows l that have their ctid as walrelay_ctid.
+func (o *Outbox) newestFirstSQL(info Info) string {
+	if info.HasColumn(o.Columns.CreatedAt) {
+		return "l." + postgres.Ident(o.Columns.CreatedAt) + " DESC NULLS LAST, l.walrelay_ctid DESC"
+	}
+	return "l.walrelay_ctid DESC"
 }

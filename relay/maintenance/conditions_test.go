@@ -19,9 +19,9 @@ func deleteExpired(t *testing.T, r *storetest.Rig, o *table.Outbox) error {
 	ret := newRetention(Options{Outbox: *o, Retention: time.Hour, IsLeader: func() bool { return true },
 		Registry: prometheus.NewRegistry(), Log: slog.New(slog.DiscardHandler)})
 
-	var err error
-	ret.rows, err = readRowConditions(t.Context(), r.Conn, o, ret.keep)
-	storetest.Must(t, err)
+	if err := ret.prepare(t.Context(), r.Conn); err != nil {
+		return err
+	}
 	return ret.deleteRows(t.Context(), r.Conn, o.Table)
 }
 

@@ -21,6 +21,7 @@ type rowConditions struct {
 	published string
 	recent    string // published or discarded within the retention period
 	expired   string // published before the retention period
+	unsent    string // looks expired, but was inserted so; neither published nor expired includes it
 	hasStatus bool   // a row can be neither pending nor published
 	integerID bool   // ids are integers, so their order approximates age
 	info      table.Info
@@ -63,23 +64,28 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 	}
 	r.hasStatus = o.Pending != "" || state != ""
 
-	if server.Model.SkipsZeroTime() { // such a row was never sent, and an operator can still make it pending
-		sent := " AND (" + server.Model.ZeroTimeSQL() + ") IS NOT TRUE"
-		r.published += sent
-		r.expired += sent
-	}
-
+	r.unsent = "false"
 	return r, nil
 }
 
 // deleteRows deletes the expired rows of the outbox or of its DEFAULT partition.
 func (r *retention) deleteRows(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
+	return r.deleteWhere(ctx, conn, table, r.rows.expired)
+}
+
+// emptyPartition deletes the expired rows of a partition that cannot be dropped. It stops deleting if an operator detaches it.
+func (r *retention) emptyPartition(ctx context.Context, conn *pgx.Conn, l *layout, day partition) error {
+	attached := fmt.Sprintf(" AND o.tableoid = %d AND EXISTS (SELECT FROM pg_inherits WHERE inhrelid = %[1]d AND inhparent = %d)", day.oid, l.oid)
+	return r.deleteWhere(ctx, conn, day.table, r.rows.expired+attached)
+}
+
+func (r *retention) deleteWhere(ctx context.Context, conn *pgx.Conn, table outbox.Table, expired string) error {
 	walk := r.deleteByPage
 	if r.rows.integerID {
 		walk = r.deleteByID
 	}
 
-	total, err := walk(ctx, conn, table)
+	total, err := walk(ctx, conn, table, expired+r.horizon.conditionSQL())
 	if total > 0 {
 		r.log.Debug("deleted old rows", "rows", total, "older_than", r.keep)
 	}
@@ -90,31 +96,40 @@ func (r *retention) deleteRows(ctx context.Context, conn *pgx.Conn, table outbox
 // locked. The ids of walked only bound the work: {old} decides, also among rows that share an id.
 const deleteByIDSQL = `/* walrelay:retention */
 WITH walked AS MATERIALIZED (
-	SELECT o.{id} AS id, {old} AS old, {young} AS young FROM {table} o WHERE o.{id} > $1::bigint ORDER BY o.{id} LIMIT $2
+	SELECT o.{id} AS id, {old} AS old, {young} AS young, {unsent} AS unsent FROM {table} o WHERE o.{id} > $1::bigint ORDER BY o.{id} LIMIT $2
 ), old AS MATERIALIZED (
 	SELECT o.{id} AS id FROM {table} o WHERE o.{id} = ANY (ARRAY(SELECT id FROM walked WHERE old)) AND {old} FOR UPDATE SKIP LOCKED
 ), gone AS (
 	DELETE FROM {table} o WHERE o.{id} = ANY (ARRAY(SELECT id FROM old)) AND {old} RETURNING 1
 )
-SELECT count(*), coalesce(max(id), 0), coalesce(bool_or(young), false), (SELECT count(*) FROM gone) FROM walked`
+SELECT count(*), coalesce(max(id), 0), coalesce(bool_or(young), false), (SELECT count(*) FROM gone), count(*) FILTER (WHERE unsent) FROM walked`
 
 // deleteByID scans in id order until a batch has a recent row and nothing to delete. If that
 // happens at a negative id, it continues from 0: an exhausted sequence may have been restarted
 // below zero, which makes the lowest ids the newest.
-func (r *retention) deleteByID(ctx context.Context, conn *pgx.Conn, table outbox.Table) (total int64, err error) {
-	sql := r.expand(searchpath.WithUserPath(deleteByIDSQL), table)
+func (r *retention) deleteByID(ctx context.Context, conn *pgx.Conn, table outbox.Table, expired string) (total int64, err error) {
+	sql := r.expand(searchpath.WithUserPath(deleteByIDSQL), table, expired)
+	prefix := r.unsentPrefix(table)
+	inPrefix := true
 	for cursor, more := int64(math.MinInt64), true; more && r.isLeader(); {
-		var seen, removed int64
+		var seen, removed, unsent int64
 		var recent bool
 		began := time.Now()
 
-		err := postgres.Prepared(ctx, conn, sql, cursor, retentionBatch).Scan(&seen, &cursor, &recent, &removed)
+		err := postgres.Prepared(ctx, conn, sql, cursor, retentionBatch).Scan(&seen, &cursor, &recent, &removed, &unsent)
 		if err != nil {
 			return total, r.deleteError(table, err)
 		}
 
 		total += removed
 		r.deleted.Add(float64(removed))
+
+		r.foundUnsent = r.foundUnsent || unsent > 0
+		inPrefix = inPrefix && unsent == retentionBatch
+		if inPrefix {
+			prefix.through = max(prefix.through, cursor)
+			cursor = prefix.through
+		}
 
 		stop := recent && removed == 0
 		if stop && cursor < 0 {
@@ -133,8 +148,8 @@ func (r *retention) deleteByID(ctx context.Context, conn *pgx.Conn, table outbox
 }
 
 // deleteByPageSQL deletes expired rows in heap pages $1 to $2 of the table and of each partition.
-// It returns their count and the size in pages of the largest relation. The pages only bound the work,
-// and the condition on the ctid alone, which the IN implies, gives a TID scan.
+// It returns their count, the size in pages of the largest relation, and whether the pages have an unsent row. The pages
+// only bound the work, and the condition on the ctid alone, which the IN implies, gives a TID scan.
 const deleteByPageSQL = `/* walrelay:retention */
 WITH old AS MATERIALIZED (
 	SELECT o.tableoid AS part, o.ctid AS place FROM {table} o WHERE o.ctid >= format('(%s,0)', $1::bigint)::tid AND o.ctid < format('(%s,0)', $2::bigint)::tid
@@ -143,7 +158,8 @@ WITH old AS MATERIALIZED (
 	DELETE FROM {table} o WHERE o.ctid = ANY (ARRAY(SELECT place FROM old)) AND (o.tableoid, o.ctid) IN (SELECT part, place FROM old) RETURNING 1
 )
 SELECT (SELECT count(*) FROM gone), greatest(pg_relation_size({oid}), (SELECT max(pg_relation_size(relid)) FROM pg_partition_tree({oid})))
-	/ current_setting('block_size')::bigint`
+	/ current_setting('block_size')::bigint,
+	EXISTS (SELECT FROM {table} o WHERE o.ctid >= format('(%s,0)', $1::bigint)::tid AND o.ctid < format('(%s,0)', $2::bigint)::tid AND {unsent})`
 
 // The numbers of heap pages that one DELETE scans.
 const (
@@ -153,18 +169,20 @@ const (
 
 // deleteByPage scans the whole table, for ids that do not indicate age. It widens the page range
 // while few rows are expired.
-func (r *retention) deleteByPage(ctx context.Context, conn *pgx.Conn, table outbox.Table) (total int64, err error) {
-	sql := r.expand(searchpath.WithUserPath(deleteByPageSQL), table)
+func (r *retention) deleteByPage(ctx context.Context, conn *pgx.Conn, table outbox.Table, expired string) (total int64, err error) {
+	sql := r.expand(searchpath.WithUserPath(deleteByPageSQL), table, expired)
 	for from, pages, size := int64(0), int64(minPages), int64(1); from < size && r.isLeader(); {
 		var removed int64
+		var unsent bool
 		began := time.Now()
-		err := postgres.Prepared(ctx, conn, sql, from, from+pages).Scan(&removed, &size)
+		err := postgres.Prepared(ctx, conn, sql, from, from+pages).Scan(&removed, &size, &unsent)
 		if err != nil {
 			return total, r.deleteError(table, err)
 		}
 
 		total += removed
 		r.deleted.Add(float64(removed))
+		r.foundUnsent = r.foundUnsent || unsent
 
 		switch { // after a full batch, the same pages may have more expired rows
 		case removed == retentionBatch:
@@ -186,9 +204,9 @@ func (r *retention) deleteByPage(ctx context.Context, conn *pgx.Conn, table outb
 	return total, nil
 }
 
-func (r *retention) expand(sql string, table outbox.Table) string {
+func (r *retention) expand(sql string, table outbox.Table, expired string) string {
 	return strings.NewReplacer("{table}", table.SQL(), "{oid}", postgres.Literal(table.SQL())+"::regclass", "{id}", postgres.Ident(r.outbox.Columns.ID),
-		"{old}", r.rows.expired, "{young}", r.rows.recent, "{batch}", fmt.Sprint(retentionBatch)).Replace(sql)
+		"{old}", expired, "{unsent}", r.rows.unsent, "{young}", r.rows.recent, "{batch}", fmt.Sprint(retentionBatch)).Replace(sql)
 }
 
 func (r *retention) deleteError(table outbox.Table, err error) error {

@@ -21,6 +21,8 @@ const rescanInterval = time.Hour
 type expired struct {
 	due    time.Time // the partition is not checked again before this time
 	logged bool      // the relay has logged that unpublished rows prevent the drop
+	unsent bool      // the last scan has found an unsent row
+	large  bool      // reading all rows under the lock has timed out
 }
 
 // drop drops expired partitions, oldest first. It keeps the last one, without which the table would no longer count as daily.
@@ -85,6 +87,7 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 	if l.now.Before(known.due) {
 		return false, nil
 	}
+	known.unsent = false
 
 	var pending bool // the scan would find such a row too, but without an index
 	sql := fmt.Sprintf("/* walrelay:waiting */ SELECT EXISTS (SELECT FROM %s o WHERE %s)", day.table.SQL(), p.rows.pending)
@@ -107,6 +110,10 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 	switch {
 	case err != nil || found.interrupted:
 		return false, err
+	case found.unsent:
+		known.unsent = true
+		known.due = l.now.Add(rescanInterval)
+		return false, p.empty(ctx, conn, l, day)
 	case found.unpublished:
 		known.due = l.now.Add(rescanInterval)
 		p.logUnpublished(day)
@@ -116,7 +123,30 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 		return false, nil
 	}
 
-	return p.dropLocked(ctx, conn, l, day, found.recheck)
+	if known.large {
+		if err := p.shrink(ctx, conn, l, day); err != nil {
+			return false, err
+		}
+	}
+
+	removed, err = p.dropLocked(ctx, conn, l, day, found.recheck)
+	if p.rows.hasStatus && postgres.IsTimeout(err) && !postgres.IsLockTimeout(err) {
+		known.large = true
+	}
+	return removed, err
+}
+
+// shrink deletes the rows of a partition that is too large to read under the lock, and frees their pages.
+func (p *partitions) shrink(ctx context.Context, conn *pgx.Conn, l *layout, day partition) error {
+	if err := p.empty(ctx, conn, l, day); err != nil {
+		return err
+	}
+
+	_, err := postgres.QuerySimple(ctx, conn.PgConn(), "/* walrelay:vacuum */ VACUUM (TRUNCATE, SKIP_LOCKED) "+day.table.SQL())
+	if postgres.IsTimeout(err) { // autovacuum has no time limit, and shortens the next attempt
+		return nil
+	}
+	return err
 }
 
 func (p *partitions) logUnpublished(day partition) {
@@ -134,8 +164,8 @@ func (p *partitions) logUnpublished(day partition) {
 // the first. If it has already inserted, the lock waits for its commit and the check sees the row.
 // If it inserts later, its row goes to the DEFAULT partition.
 //
-// There is no time to read a large partition again, so the second check finds the pending rows by their index.
-// Only among the rows of scanResult.recheck does it look for one that is neither pending nor published, such as a draft.
+// The second check finds the pending rows by their index, and reads the rows of scanResult.recheck. If the table has a
+// status, those are all rows, so a large partition must shrink first.
 //
 // A row that is published between the two checks is dropped early, but it is on Kafka.
 func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, day partition, recheck string) (removed bool, err error) {
@@ -169,10 +199,15 @@ func (p *partitions) lockedTablesSQL(l *layout, day partition) string {
 
 // dropSQL runs as one transaction. Under the lock, it verifies that the partition is still attached
 // and has the expected OID: an operator may have detached it in order to keep it.
+// lock_timeout applies to each lock, so several short waits can end in the statement's timeout, which would look like a slow check.
 const dropSQL = `/* walrelay:drop-day */
 SET LOCAL lock_timeout = '{wait}'; SET LOCAL statement_timeout = '{limit}';
 DO $walrelay$ BEGIN
-	LOCK TABLE {tables} IN ACCESS EXCLUSIVE MODE;
+	BEGIN
+		LOCK TABLE {tables} IN ACCESS EXCLUSIVE MODE;
+	EXCEPTION WHEN query_canceled THEN
+		RAISE lock_not_available USING MESSAGE = 'canceling statement while waiting for locks';
+	END;
 	IF EXISTS (SELECT FROM pg_inherits WHERE inhrelid = {oid} AND inhparent = {parent} AND inhrelid = {literal}::regclass)
 		AND NOT EXISTS (SELECT FROM {day} o WHERE {pending})
 		AND NOT EXISTS (SELECT FROM {day} o WHERE {recheck} AND ({published}) IS NOT TRUE) THEN

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
@@ -30,6 +31,11 @@ type Options struct {
 	IsStandby       func() bool // another relay is the leader; may be nil
 	Registry        prometheus.Registerer
 	Log             *slog.Logger
+
+	// UnstoredIgnored returns the ignored rows that walrelay_state may lack. Streamed returns the LSN up to which the relay has
+	// looked for such rows, and false if it does not stream. Both may be nil.
+	UnstoredIgnored func() table.Unsent
+	Streamed        func() (pglogrepl.LSN, bool)
 
 	// Pools that are shared with other relays. If nil, the task has a connection of its own.
 	CopyPool, RetentionPool *postgres.Pool
@@ -70,8 +76,8 @@ func (t *Tasks) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// RetentionError returns why the last retention round failed, or nil. Any goroutine may call it.
-func (t *Tasks) RetentionError() error { return t.retention.failures.current() }
+// RetentionError returns why the last retention round failed or kept expired rows, or nil. Any goroutine may call it.
+func (t *Tasks) RetentionError() error { return t.retention.problem() }
 
 // leaderGauge hides a gauge on a standby, whose value dates from its time as the leader.
 type leaderGauge struct {

@@ -34,6 +34,7 @@ type partitions struct {
 	outbox   table.Outbox
 	keep     time.Duration // OUTBOX_RETENTION
 	isLeader func() bool
+	empty    func(context.Context, *pgx.Conn, *layout, partition) error // retention.emptyPartition
 	log      *slog.Logger
 
 	rows               rowConditions

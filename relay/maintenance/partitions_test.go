@@ -1,6 +1,7 @@
 package maintenance
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -63,11 +64,8 @@ func (d *daily) insertSQL(n int, status string) string {
 // prepare starts a round, without creating partitions.
 func (d *daily) prepare(t *testing.T) (*layout, partition) {
 	t.Helper()
-	var err error
-	d.partitions.rows, err = readRowConditions(t.Context(), d.conn, &d.outbox, d.keep)
-	if err != nil {
-		t.Fatal(err)
-	}
+	storetest.Must(t, d.retention.prepare(t.Context(), d.conn))
+	d.partitions.rows = d.rows
 
 	l, err := d.partitions.read(t.Context(), d.conn)
 	if l == nil {
@@ -128,7 +126,7 @@ func (d *daily) dropLocked(t *testing.T, l *layout, day partition, recheck strin
 
 const largeRows = scanBatch + 100 // for two batches
 
-// Unless it has been too slow, the drop sees a row that has become neither pending nor published since the scan, whatever the type of the ids.
+// The drop sees a row that has become neither pending nor published since the scan, whatever the type of the ids.
 func TestDropSeesLateDraft(t *testing.T) {
 	d := newDaily(t)
 	d.db.Exec(t, "ALTER TABLE "+d.old.Table.SQL()+" SET (fillfactor = 10); "+d.insertSQL(largeRows, "SENT"))
@@ -149,28 +147,63 @@ func TestDropSeesLateDraft(t *testing.T) {
 	}
 }
 
-// After a slow attempt, the drop reads only a few rows under its lock, and still sees the new and the pending ones.
+// If the rows cannot be read under the lock in time, they are deleted individually, and a late draft still keeps the partition.
+func TestSlowDropEmptiesThePartition(t *testing.T) {
+	d := newDaily(t)
+	d.db.Exec(t, d.insertSQL(50, "SENT"))
+	l, day := d.prepare(t)
+	d.partitions.rows.published += " AND pg_sleep(0.005) IS NOT NULL"
+
+	for attempt := 0; !d.partitions.expired[day.oid].large; attempt++ { // a busy machine can delay the locks
+		if removed, err := d.partitions.dropIfExpired(t.Context(), d.conn, l, day); removed || !postgres.IsTimeout(err) || attempt == 20 {
+			t.Fatalf("removed is %v, with error %v", removed, err)
+		}
+	}
+
+	d.partitions.dropping = timeouts{slow: 1}
+	d.partitions.empty = func(ctx context.Context, conn *pgx.Conn, l *layout, day partition) error { // it follows the scan
+		d.db.Exec(t, "UPDATE outbox SET status = 'DRAFT' WHERE id = 7")
+		return d.emptyPartition(ctx, conn, l, day)
+	}
+	if removed, err := d.partitions.dropIfExpired(t.Context(), d.conn, l, day); removed || (err != nil && !postgres.IsTimeout(err)) {
+		t.Fatalf("removed is %v, with error %v", removed, err)
+	}
+	if left := d.db.Text(t, "SELECT string_agg(status, ' ') FROM outbox"); left != "DRAFT" {
+		t.Fatalf("the rows %s are left, want DRAFT", left)
+	}
+
+	d.db.Exec(t, "UPDATE outbox SET status = 'SENT'; ALTER TABLE outbox DETACH PARTITION "+day.table.SQL())
+	storetest.Must(t, d.emptyPartition(t.Context(), d.conn, l, day))
+	if n := d.db.Text(t, "SELECT count(*) FROM "+day.table.SQL()); n != "1" {
+		t.Errorf("the detached partition has %s rows, want 1", n)
+	}
+}
+
+// Without a status, the drop reads only a few rows under its lock, and still sees the new and the pending ones.
 func TestDropOfLargePartition(t *testing.T) {
 	d := newDaily(t)
+	d.outbox.Pending = ""
+	d.outbox.Published = ""
+	d.db.Exec(t, "CREATE INDEX ON outbox (id) WHERE published_at IS NULL")
 	d.db.Exec(t, d.insertSQL(largeRows, "SENT")+"; ANALYZE outbox")
 	l, day := d.prepare(t)
 
-	d.partitions.dropping.slow = 1
 	found, err := d.partitions.scan(t.Context(), d.conn, day)
 	if err != nil || found.unpublished || found.recent != nil {
 		t.Fatalf("the scan found %+v, %v", found, err)
 	}
 
-	for _, change := range []string{d.insertSQL(1, "NEW"), d.insertSQL(1, "DRAFT"), "UPDATE outbox SET status = 'NEW' WHERE id = 7"} {
+	zeroTime := d.insertSQL(1, "NEW") + "; UPDATE outbox SET published_at = '-infinity' WHERE status = 'NEW'"
+	for _, change := range []string{zeroTime, "UPDATE outbox SET status = 'NEW', published_at = NULL WHERE id = 7"} {
 		d.db.Exec(t, change)
 		if d.dropLocked(t, l, day, found.recheck) {
 			t.Fatalf("the partition was dropped after %s", change)
 		}
-		d.db.Exec(t, "UPDATE outbox SET status = 'SENT' WHERE status <> 'SENT'")
+		d.db.Exec(t, "UPDATE outbox SET status = 'SENT', published_at = created_at WHERE status <> 'SENT'")
 	}
 
-	// With a late draft, the drop runs both of its checks and keeps the partition, whose counters can then be read.
-	d.db.Exec(t, d.insertSQL(1, "DRAFT"))
+	// With a late zero time, the drop runs both of its checks and keeps the partition, whose counters can then be read.
+	d.db.Exec(t, zeroTime)
 	var n int
 	for range 20 { // a busy machine can make it time out
 		n = d.rowsRead(t, day, func() { _, err = d.partitions.dropLocked(t.Context(), d.conn, l, day, found.recheck) })
@@ -182,7 +215,7 @@ func TestDropOfLargePartition(t *testing.T) {
 		t.Errorf("the drop read %d rows under its lock, with error %v", n, err)
 	}
 
-	d.db.Exec(t, "DELETE FROM outbox WHERE status = 'DRAFT'")
+	d.db.Exec(t, "DELETE FROM outbox WHERE status = 'NEW'")
 	if !d.dropLocked(t, l, day, found.recheck) {
 		t.Error("the partition was not dropped")
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -12,6 +13,7 @@ import (
 
 	"walrelay/delivery"
 	"walrelay/internal/timing"
+	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/table"
@@ -44,7 +46,15 @@ type retention struct {
 	deleted    prometheus.Counter
 	last       prometheus.Gauge
 
-	interrupted bool // the current round has stopped early, because a session ended
+	horizon  horizon
+	unstored func() table.Unsent // may be nil
+	released time.Time           // state.Ignored.Released, as of the last round
+	prefixes map[outbox.Table]*unsentPrefix
+	keeping  atomic.Pointer[postgres.FatalError] // why the last complete round has kept expired rows, or nil
+
+	// Of the current round.
+	interrupted bool // it has stopped early, because a session ended
+	foundUnsent bool
 }
 
 func newRetention(o Options) *retention {
@@ -66,16 +76,32 @@ func newRetention(o Options) *retention {
 
 	r.partitions = newPartitions(o)
 	r.partitions.isLeader = r.isLeader
+	r.partitions.empty = r.emptyPartition
+	r.horizon.streamed = o.Streamed
+	r.unstored = o.UnstoredIgnored
+	r.prefixes = map[outbox.Table]*unsentPrefix{}
 	r.pool = cmp.Or(o.RetentionPool, postgres.NewPool(o.Outbox.Database, 1))
 
 	if r.keep > 0 {
 		failing := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "walrelay_retention_failing", Help: "1 if the last retention round failed. Absent on a standby, and without OUTBOX_RETENTION.",
-		}, func() float64 { return delivery.Bit(r.failures.current() != nil) })
+			Name: "walrelay_retention_failing",
+			Help: "1 if the last retention round failed, or kept expired rows that were never sent. Absent on a standby, and without OUTBOX_RETENTION.",
+		}, func() float64 { return delivery.Bit(r.problem() != nil) })
 		o.Registry.MustRegister(r.deleted, r.failures.count, r.last, leaderGauge{failing, o.IsStandby})
 	}
 
 	return r
+}
+
+// problem returns why expired rows remain, or nil. Any goroutine may call it.
+func (r *retention) problem() error {
+	if err := r.failures.current(); err != nil {
+		return err
+	}
+	if why := r.keeping.Load(); why != nil {
+		return why
+	}
+	return nil
 }
 
 // interval returns the delay after a successful round.
@@ -109,6 +135,7 @@ func (r *retention) run(ctx context.Context) {
 			if err != nil {
 				pause = retentionInterval
 			} else if !r.interrupted { // otherwise the next session repeats the round
+				r.reportUnsent()
 				r.last.SetToCurrentTime()
 				pause = r.interval()
 			}
@@ -120,6 +147,7 @@ func (r *retention) run(ctx context.Context) {
 
 func (r *retention) round(ctx context.Context) error {
 	r.rows = rowConditions{}
+	r.foundUnsent = false
 	err := r.pool.With(ctx, func(conn *pgx.Conn) error {
 		if r.keep > 0 || !r.pooled { // a pooled table leaves the connection to the next one if it can
 			defer conn.Close(context.WithoutCancel(ctx)) // the round may change the role and timeouts
@@ -141,10 +169,22 @@ func (r *retention) eraseDeadLetters(ctx context.Context) error {
 	})
 }
 
+// prepare sets r.rows. The order matters: the stream finds an unsent row before it passes the horizon.
+func (r *retention) prepare(ctx context.Context, conn *pgx.Conn) (err error) {
+	r.rows, err = readRowConditions(ctx, conn, &r.outbox, r.keep)
+	if err != nil {
+		return err
+	}
+	if err := r.horizon.advance(ctx, conn); err != nil {
+		return err
+	}
+	return r.excludeUnsent(ctx, conn)
+}
+
 func (r *retention) roundOn(ctx context.Context, conn *pgx.Conn) error {
 	var conditionsErr error // prevents deleting, but not creating partitions
 	if r.keep > 0 {
-		r.rows, conditionsErr = readRowConditions(ctx, conn, &r.outbox, r.keep)
+		conditionsErr = r.prepare(ctx, conn)
 	}
 
 	l, err := r.partitions.read(ctx, conn)

@@ -16,6 +16,7 @@ const scanBatch = 20_000 // rows per statement
 // scanResult is what the full check of a partition has found. The check stops at the first rows that must stay.
 type scanResult struct {
 	unpublished bool       // a row is not published, whether or not it is pending
+	unsent      bool       // a row satisfies rowConditions.unsent
 	recent      *time.Time // when a row was published, if that is within the retention period
 	interrupted bool       // leadership was lost
 
@@ -31,23 +32,23 @@ func (p *partitions) scan(ctx context.Context, conn *pgx.Conn, day partition) (s
 		s, err = p.scanAtOnce(ctx, conn, day)
 	}
 
-	// No index finds a row that has got a third status during the scan, so the drop reads all rows unless that has proved too slow.
-	if p.rows.hasStatus && p.dropping.slow == 0 {
+	// No index finds a row that has got a third status during the scan, so the drop reads all rows.
+	if p.rows.hasStatus {
 		s.recheck = "true"
 	}
 	return s, err
 }
 
-// findingsSQL returns the aggregates for unpublished and recent of a scanResult.
+// findingsSQL returns the aggregates for unpublished, unsent and recent of a scanResult.
 func (p *partitions) findingsSQL() string {
-	return fmt.Sprintf("coalesce(bool_or((%s) IS NOT TRUE), false), max(least(o.%s, statement_timestamp())) FILTER (WHERE %s)",
-		p.rows.published, postgres.Ident(p.outbox.Columns.PublishedAt), p.rows.recent)
+	return fmt.Sprintf("coalesce(bool_or((%s) IS NOT TRUE), false), coalesce(bool_or(%s), false), max(least(o.%s, statement_timestamp())) FILTER (WHERE %s)",
+		p.rows.published, p.rows.unsent, postgres.Ident(p.outbox.Columns.PublishedAt), p.rows.recent)
 }
 
 func (p *partitions) scanAtOnce(ctx context.Context, conn *pgx.Conn, day partition) (scanResult, error) {
 	s := scanResult{recheck: "false"} // only the index on pending rows finds later inserts
 	sql := fmt.Sprintf("/* walrelay:scan */ SELECT %s FROM %s o", p.findingsSQL(), day.table.SQL())
-	err := postgres.Prepared(ctx, conn, sql).Scan(&s.unpublished, &s.recent)
+	err := postgres.Prepared(ctx, conn, sql).Scan(&s.unpublished, &s.unsent, &s.recent)
 	return s, err
 }
 
@@ -67,7 +68,7 @@ FROM (SELECT * FROM %[3]s o WHERE %[2]s >= $1::bigint ORDER BY %[2]s FETCH FIRST
 	for from := int64(math.MinInt64); p.isLeader(); {
 		var last int64
 		began := time.Now()
-		if err := postgres.Prepared(ctx, conn, sql, from, highest).Scan(&s.unpublished, &s.recent, &last); err != nil {
+		if err := postgres.Prepared(ctx, conn, sql, from, highest).Scan(&s.unpublished, &s.unsent, &s.recent, &last); err != nil {
 			return s, err
 		}
 		if s.unpublished || s.recent != nil || last >= highest {

@@ -15,7 +15,10 @@ import (
 // RowsIgnored begins the ToDo for new rows that are not pending.
 const RowsIgnored = "New rows are ignored, because they are not pending"
 
-const searchInterval = 30 * time.Second
+const (
+	searchInterval = 30 * time.Second
+	scanTime       = time.Second // that one check may spend on reading the whole table
+)
 
 // ignoredSearch finds ignored rows if no stream counts them, by comparing the newest rows of two checks. The relay's own
 // marks look the same, so it counts only while the relay marks nothing.
@@ -25,6 +28,11 @@ type ignoredSearch struct {
 
 	newest   table.Newest // the reference for the next check
 	progress Progress     // before that query; zero if the next check cannot be compared with it
+	credit   int64        // rows that the relay had read by then, and whose inserts the statistics may have lacked
+	quiet    time.Time    // of the last check that left no insert unexplained
+
+	page    int64 // where the scan of the whole table continues
+	scanned int64 // pages, since the reference was set
 
 	warnedZeroTime bool
 }
@@ -52,7 +60,7 @@ func (c *ignoredSearch) compare(newest table.Newest, before, after Progress) (ro
 	if markedNothing(c.progress, after) {
 		// An update can move a published row to the last pages, where it looks new. The statistics
 		// can be late, so the reference stays until they show an insert.
-		inserts := int(newest.Inserts - c.newest.Inserts)
+		inserts := int(newest.InsertsSince(c.newest))
 		if inserts == 0 {
 			c.newest.ZeroTime = newest.ZeroTime
 			return 0
@@ -60,9 +68,45 @@ func (c *ignoredSearch) compare(newest table.Newest, before, after Progress) (ro
 		rows = max(0, min(newest.AddedSince(c.newest), inserts)) // the statistics may have been reset
 	}
 
+	c.credit = 0
+	if c.progress.Leader {
+		c.credit = max(0, int64(after.Received-c.progress.Received)-newest.InsertsSince(c.newest))
+	}
+
 	c.newest = newest
 	c.progress = before
+	c.scanned = 0
 	return rows
+}
+
+// needsScan reports whether rows were committed that the relay has not read, and that are not among the newest.
+func (c *ignoredSearch) needsScan(newest table.Newest, after Progress) bool {
+	unexplained := newest.InsertsSince(c.newest) > c.credit && newest.Committed != c.newest.Committed
+	return markedNothing(c.progress, after) && unexplained && newest.AddedSince(c.newest) == 0
+}
+
+// scanForIgnored looks for new rows in the space that vacuum has freed, and adds them to newest. If it runs out of time,
+// done is false, and the next check continues.
+func (smp *sampler) scanForIgnored(ctx context.Context, info *table.Info, newest *table.Newest) (done bool, err error) {
+	c := &smp.ignored
+	pages := newest.ChangedPages(c.newest)
+	for began := time.Now(); c.scanned < pages; c.scanned += table.ScanPages {
+		if time.Since(began) > scanTime {
+			return false, nil
+		}
+		if c.page >= pages {
+			c.page = 0
+		}
+
+		if err := smp.outbox.ScanNewest(ctx, smp.conn, *info, newest, c.newest, c.page); err != nil {
+			return false, err
+		}
+		if newest.AddedSince(c.newest) > 0 { // the next rows will be nearby
+			break
+		}
+		c.page += table.ScanPages
+	}
+	return true, nil
 }
 
 // searchIgnored runs the check if it is due. It fails only if the connection is unusable.
@@ -74,24 +118,48 @@ func (smp *sampler) searchIgnored(ctx context.Context, s *sample, snap Snapshot)
 		return nil
 	}
 
+	interval := s.At.Sub(c.checked)
 	c.checked = s.At
 	c.session = snap.Progress.Since
-	newest, err := smp.outbox.ReadNewest(ctx, smp.conn, *info)
+	err := smp.checkNewest(ctx, info, snap.Progress, interval)
+	if s.LeavingKeep { // Progress omits the marks of the rows that keep has published
+		c.progress = Progress{}
+	}
 	if postgres.IsRefused(smp.conn, err) {
 		return nil // the search for the backlog reports an unreadable table
 	}
+	return err
+}
+
+// checkNewest counts the rows that were ignored since the last check, and protects them from retention.
+func (smp *sampler) checkNewest(ctx context.Context, info *table.Info, before Progress, interval time.Duration) error {
+	c := &smp.ignored
+	reference := c.newest
+	newest, err := smp.outbox.ReadNewest(ctx, smp.conn, *info, reference)
 	if err != nil {
 		return err
 	}
 
-	if rows := c.compare(newest, snap.Progress, smp.snapshot().Progress); rows > 0 {
-		smp.onIgnored(rows, &info.Model)
-	}
-	if s.LeavingKeep { // Progress omits the marks of the rows that keep has published
-		c.progress = Progress{}
+	if c.needsScan(newest, smp.snapshot().Progress) {
+		if done, err := smp.scanForIgnored(ctx, info, &newest); !done {
+			return err
+		}
 	}
 
-	return nil
+	// The check sees only some of the rows, and none from the intervals in which the loss begins and ends.
+	margin := c.checked.Sub(c.quiet) + interval
+	c.quiet = c.checked
+	rows := c.compare(newest, before, smp.snapshot().Progress)
+	if rows == 0 {
+		return nil
+	}
+
+	smp.shared.CountIgnored(rows, &info.Model)
+	smp.shared.KeepIgnored(newest.UnsentSince(reference, margin))
+	if !smp.readable.state {
+		return nil
+	}
+	return smp.shared.StoreIgnored(ctx, smp.conn, *info)
 }
 
 // warnOfZeroTime logs once that the newest rows include one with a zero time. That needs no comparison, so it also

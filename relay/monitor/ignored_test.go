@@ -124,3 +124,25 @@ func TestZeroTimeIsFoundWithoutStatistics(t *testing.T) {
 		t.Error("the zero time of the second check is not reported")
 	}
 }
+
+func TestWhenTheWholeTableIsScanned(t *testing.T) {
+	idle := Progress{Leader: true, Since: time.Now(), Received: 10, Settled: 10}
+	var search ignoredSearch
+	search.compare(table.Newest{NextXID: 90}, Progress{Leader: true, Since: idle.Since}, Progress{Leader: true, Since: idle.Since})
+	search.compare(table.Newest{NextXID: 100, Inserts: 7, Committed: 7}, idle, idle) // the statistics lack three of the events
+
+	for name, c := range map[string]struct {
+		newest table.Newest
+		want   bool
+	}{
+		"no insert":                {table.Newest{Inserts: 7, Committed: 7}, false},
+		"the statistics catch up":  {table.Newest{Inserts: 10, Committed: 10}, false},
+		"rolled-back inserts":      {table.Newest{Inserts: 20, Committed: 7}, false},
+		"the last pages have them": {table.Newest{Inserts: 20, Committed: 20, NotPending: map[string]uint32{"a": 100}}, false},
+		"they are elsewhere":       {table.Newest{Inserts: 20, Committed: 20}, true},
+	} {
+		if got := search.needsScan(c.newest, idle); got != c.want {
+			t.Errorf("%s: needsScan is %v", name, got)
+		}
+	}
+}

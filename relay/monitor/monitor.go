@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"walrelay/delivery"
 	"walrelay/internal/panics"
 	"walrelay/internal/timing"
 	"walrelay/postgres"
@@ -38,7 +39,7 @@ type Target struct {
 	Pool        *postgres.Pool // lends a connection for each sample; nil keeps one open
 	Pooled      func() int     // the number of tables in its pool; nil if it is in none
 
-	OnIgnored func(rows int, model *table.Model) // is told of the ignored rows that a sample finds; Peek needs none
+	Shared *delivery.Shared // is told of the ignored rows that a sample finds; Peek needs none
 }
 
 // Relay is the monitored relay. Its methods must be safe for concurrent use and must not block.
@@ -72,7 +73,7 @@ func New(target Target, r Relay, log *slog.Logger) *Monitor {
 func (m *Monitor) snapshot() Snapshot { return m.relay.Snapshot().present() }
 
 func (t *Target) newSampler(snapshot func() Snapshot) *sampler {
-	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, onIgnored: t.OnIgnored, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}
+	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, shared: t.Shared, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}
 }
 
 // Run samples the relay and PostgreSQL until ctx is cancelled.

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/settle"
@@ -24,7 +25,7 @@ type sampler struct {
 	outbox      table.Outbox
 	slots       *slot.Manager
 	snapshot    func() Snapshot
-	onIgnored   func(rows int, model *table.Model)
+	shared      *delivery.Shared
 	pooled      bool
 	pollingOnly bool
 	peeking     bool // it takes at most two samples

@@ -60,6 +60,7 @@ func (s *Server) continuity() {
 	})
 
 	s.polledRows()
+	s.ignoredRows()
 	s.notes()
 	s.relisting()
 	s.messageChecks()

@@ -10,6 +10,7 @@ const (
 	Gap        = "65537"
 	Settings   = "65793"
 	Messages   = "65794"
+	Ignored    = "66048"
 	FirstSpare = "69632"
 
 	// Snapshot is followed by the chunks of its list of rows.

@@ -16,6 +16,7 @@ import (
 	"walrelay/postgres/table"
 	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
+	"walrelay/test/storetest"
 )
 
 const (
@@ -181,7 +182,7 @@ func TestSearchOfTheNewestRowsReadsFewPages(t *testing.T) {
 			fixture.Await(t, "the pages are counted", func() bool { // a backend resets these counts when it reports them
 				conn := f.DB.Connect(t)
 				conn.PgConn().Frontend().Trace(&sent, pgproto3.TracerOptions{})
-				newest, err = o.ReadNewest(t.Context(), conn, info)
+				newest, err = o.ReadNewest(t.Context(), conn, info, table.Newest{})
 				fetched := "SELECT sum(pg_stat_get_xact_blocks_fetched(part)) FROM unnest(" + table.TreeSQL("$1::oid") + ") part"
 				err = errors.Join(err, conn.QueryRow(t.Context(), fetched, info.TableOID).Scan(&pages))
 				return err != nil || pages > 0
@@ -193,5 +194,82 @@ func TestSearchOfTheNewestRowsReadsFewPages(t *testing.T) {
 				t.Error("the search rolls back, which monitoring counts as a failed transaction")
 			}
 		})
+	}
+}
+
+// Vacuum has freed space at the start of a partition, which is not the latest.
+func TestSearchFindsNewRowsInFreedSpace(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Bare())
+	f.DB.Exec(t, `CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), event_id uuid, aggregate_type text, aggregate_id text, event_type text,
+			payload jsonb, created_at timestamptz DEFAULT now(), published_at timestamptz) PARTITION BY LIST (aggregate_type);
+		CREATE TABLE orders PARTITION OF outbox FOR VALUES IN ('Order') WITH (fillfactor = 10, autovacuum_enabled = false);
+		CREATE TABLE quiet PARTITION OF outbox DEFAULT WITH (fillfactor = 10, autovacuum_enabled = false);
+		INSERT INTO outbox (aggregate_type, published_at) SELECT kind, now() FROM unnest('{Order,Other}'::text[]) kind, generate_series(1, 1500);
+		DELETE FROM orders WHERE ctid < '(20,0)'`)
+	o, err := table.NewOutbox(f.DB.URL(), f.Config(t).Outbox, checkpoint.Mark, nil)
+	storetest.Must(t, err)
+	conn := f.DB.Connect(t)
+	info, err := o.Describe(t.Context(), conn)
+	storetest.Must(t, err)
+
+	await := func(before table.Newest, inserts int64) (n table.Newest) {
+		fixture.Await(t, "the statistics show the inserts", func() bool {
+			n, err = o.ReadNewest(t.Context(), conn, info, before)
+			storetest.Must(t, err)
+			return n.Inserts == inserts
+		})
+		return n
+	}
+	before := await(table.Newest{}, 3000)
+	fixture.Await(t, "vacuum frees the space", func() bool { // other transactions can delay that
+		f.DB.Exec(t, "VACUUM (INDEX_CLEANUP ON) orders")
+		return f.DB.Text(t, "SELECT pg_stat_get_dead_tuples('orders'::regclass)") == "0"
+	})
+
+	tx, err := f.DB.Connect(t).Begin(t.Context())
+	storetest.Must(t, err)
+	defer tx.Rollback(t.Context())
+
+	f.DB.Exec(t, insertIgnored+insertIgnored+insertRestored)
+	newest := await(before, 3003)
+	if n := newest.AddedSince(before); n != 0 {
+		t.Fatalf("the last pages have %d of the new rows", n)
+	}
+
+	_, err = tx.Exec(t.Context(), "LOCK quiet") // a visit of that partition would fail
+	storetest.Must(t, err)
+	storetest.Must(t, o.ScanNewest(t.Context(), conn, info, &newest, before, 0))
+	storetest.Must(t, tx.Rollback(t.Context()))
+	if n := newest.AddedSince(before); n != 2 {
+		t.Errorf("the scan has found %d rows, want 2", n)
+	}
+	if n := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE "+o.UnsentSQL(info, newest.UnsentSince(before, 0))); n != "2" {
+		t.Errorf("retention would keep %s rows, want 2", n)
+	}
+}
+
+// pg_partman moves the rows in the transaction that creates their partition, and creates that in a subtransaction.
+func TestRowsMovedOutOfTheDefaultPartitionAreNotIgnored(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Bare())
+	f.DB.Exec(t, `CREATE TABLE outbox (id bigserial, event_id uuid NOT NULL DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text,
+			event_type text, payload jsonb, created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz) PARTITION BY RANGE (created_at);
+		CREATE TABLE outbox_default PARTITION OF outbox DEFAULT; CREATE INDEX ON outbox (id)`)
+	f.Walrelay(t, 0, "migrate", "up")
+	r := f.Relay(t).Ready(t)
+	r.Await(t, "msg=streaming")
+	f.DB.Exec(t, insertPending+insertPending)
+	f.Events(t, 2)
+	f.Settled(t)
+
+	f.DB.Exec(t, `BEGIN; CREATE TEMP TABLE moved AS TABLE outbox_default; DELETE FROM outbox_default;
+		SAVEPOINT s; CREATE TABLE outbox_now PARTITION OF outbox FOR VALUES FROM ('2020-01-01') TO (MAXVALUE); RELEASE s;
+		INSERT INTO outbox TABLE moved; COMMIT`)
+	f.DB.Exec(t, "ALTER TABLE outbox_now SET (fillfactor = 90)") // the stream describes the partition again
+	f.DB.Exec(t, insertIgnored+insertPending)
+	f.Events(t, 3)
+	if n := r.Metric(t, ignoredTotal); n != 1 {
+		t.Errorf("%v rows are counted as ignored, want only the new one", n)
 	}
 }
