@@ -182,6 +182,12 @@ func (s *session) identify(r *streamedRow) (f inputs, err error) {
 		return f, err
 	}
 
+	if s.source.readsCommitted && err == nil && decide(f) == publishRow {
+		if err := s.useCommitted(r); err != nil {
+			return f, err
+		}
+	}
+
 	f.blocked = s.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return f, err
 }

@@ -41,6 +41,9 @@ type Options struct {
 	// OnTakeoverRequest, if set, is the OnRequest of a standby's leader.Lock.
 	OnTakeoverRequest func() bool
 
+	// ReadsCommitted publishes the table's version of the rows that the application completes after their insert.
+	ReadsCommitted bool
+
 	Sweep         time.Duration // interval of the reconciliation scan; 0 disables it
 	MaxUnsettled  int           // how many published rows may wait to be marked or deleted
 	SettleTimeout time.Duration // how long a stopping relay keeps settling those rows
@@ -66,6 +69,9 @@ type Source struct {
 	settleTimeout time.Duration
 	batch         int // rows per settle batch
 	heldBytes     int
+
+	readsCommitted bool
+	updatedTypes   map[eventType]bool // their events are read from the table; used only by the stream
 
 	verified      atomic.Bool // Verify has opened a replication connection
 	warnedChanged atomic.Bool
@@ -113,8 +119,8 @@ func (p Phase) Active() bool { return p != PhaseStopped && p != PhaseConnecting 
 func New(o Options) *Source {
 	src := &Source{
 		cfg: o.Config, outbox: *o.Shared.Outbox, shared: o.Shared, lifecycle: o.Lifecycle, stateTable: state.For(o.Shared.Outbox),
-		onTakeoverRequest: o.OnTakeoverRequest,
-		sweep:             o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
+		onTakeoverRequest: o.OnTakeoverRequest, readsCommitted: o.ReadsCommitted, updatedTypes: make(map[eventType]bool),
+		sweep: o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}
 	src.timeout.value = minSenderTimeout
 	src.next.discarded = make(map[checkpoint.Row]bool)

@@ -1,6 +1,7 @@
 package slot
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"hash/maphash"
@@ -43,25 +44,31 @@ func (m *Manager) SlotRows(ctx context.Context, conn *pgx.Conn, info table.Info,
 func (m *Manager) peekRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN, r *slotRowsReader) error {
 	err := conn.QueryRow(ctx, `
 WITH RECURSIVE tree (oid) AS (SELECT $1::oid UNION ALL SELECT i.inhrelid FROM pg_inherits i JOIN tree ON i.inhparent = tree.oid)
-SELECT array(SELECT oid FROM tree), set_config('statement_timeout', '0', false)`, info.TableOID).Scan(&r.relations, nil)
+SELECT array(SELECT oid FROM tree)`, info.TableOID).Scan(&r.relations)
 	if err != nil {
 		return err
 	}
+	return m.Peek(ctx, conn, until, 0, r.add)
+}
 
-	err = asLoginRole(ctx, conn, func() error {
+// Peek passes the pgoutput messages of the inactive slot to f, without advancing it. It ends at an LSN or, unless limit
+// is 0, with the transaction that reaches that many messages. It has no timeout.
+func (m *Manager) Peek(ctx context.Context, conn *pgx.Conn, until pglogrepl.LSN, limit int, f func(message []byte) error) error {
+	if _, err := conn.Exec(ctx, "/* walrelay:peek-timeout */ SET statement_timeout = 0"); err != nil {
+		return err
+	}
+
+	err := asLoginRole(ctx, conn, func() error {
 		var data []byte
-		rows, _ := conn.Query(ctx, `/* walrelay:held-rows */
-SELECT data FROM pg_logical_slot_peek_binary_changes($1::text::name, $3::pg_lsn, NULL, 'proto_version', '1', 'publication_names', quote_ident($2))
-WHERE get_byte(data, 0) IN (ascii('R'), ascii('I'))`, m.Names.Slot(), m.Names.Publication(), until)
-		_, err := pgx.ForEachRow(rows, []any{&data}, func() error { return r.add(data) })
+		rows, _ := conn.Query(ctx, `/* walrelay:peek */
+SELECT data FROM pg_logical_slot_peek_binary_changes($1::text::name, $3::pg_lsn, nullif($4::int, 0), 'proto_version', '1', 'publication_names', quote_ident($2))
+WHERE get_byte(data, 0) = ANY (ARRAY[ascii('B'), ascii('C'), ascii('R'), ascii('Y'), ascii('I')])`, m.Names.Slot(), m.Names.Publication(), until, limit)
+		_, err := pgx.ForEachRow(rows, []any{&data}, func() error { return f(data) })
 		return err
 	})
-	if err != nil {
-		return err
-	}
 
-	_, err = conn.Exec(ctx, "RESET statement_timeout")
-	return err
+	_, resetErr := conn.Exec(ctx, "/* walrelay:peek-timeout */ RESET statement_timeout")
+	return cmp.Or(err, resetErr)
 }
 
 type slotRowsReader struct {

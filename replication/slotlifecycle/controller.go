@@ -63,6 +63,8 @@ type Controller struct {
 	lastGap    atomic.Pointer[state.Gap]
 	lastStatus atomic.Pointer[slot.Status]
 
+	failedSearches atomic.Int32 // calls of searchSlot that have failed since the stream last advanced
+
 	warnedUnlimited atomic.Bool
 	warnedOverLimit atomic.Bool
 	warnedRetention atomic.Bool

@@ -70,6 +70,7 @@ func (ctl *Controller) StreamEnded(reached pglogrepl.LSN, err error) {
 		c.furthest = reached
 		c.count = 0
 		c.wait = 0
+		ctl.failedSearches.Store(0)
 	}
 	c.broken = err != nil && !errors.As(err, new(*delivery.RestartError)) && !errors.As(err, new(*delivery.PublishError))
 }

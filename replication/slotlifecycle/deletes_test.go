@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgtype"
+
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
@@ -117,7 +119,7 @@ func TestDiskGuardKeepsTheSlotIfItsRecordIsUnreadable(t *testing.T) {
 		r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("slot-read"), Run: func(*pgfake.Call) ([][]any, error) {
 			return nil, &pgfake.Error{Code: "55P03", Message: "canceling statement due to lock timeout"}
 		}})
-		if drop, err := r.confirmDrop(t.Context(), r.sql, w); drop || err == nil {
+		if drop, err := r.confirmDrop(t.Context(), r.sql, r.info, w); drop || err == nil {
 			t.Errorf("confirmDrop = %v, %v; want false and an error", drop, err)
 		}
 	})
@@ -174,4 +176,48 @@ func TestGuardRecreatesTheSlotPromptlyIfRowsAreDeleted(t *testing.T) {
 			t.Error("there is no slot after 2 s")
 		}
 	})
+}
+
+func TestDiskGuardSearchesTheSlotForDeletedRows(t *testing.T) {
+	refuse := func(r *rig) {
+		r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("peek"), Params: []uint32{pgtype.TextOID, pgtype.TextOID, pgtype.TextOID, pgtype.Int4OID},
+			Run: func(*pgfake.Call) ([][]any, error) {
+				return nil, &pgfake.Error{Code: "53200", Message: "out of memory"}
+			}})
+	}
+
+	for name, c := range map[string]struct {
+		row   pgfake.Row
+		setup func(*rig)
+		keeps bool
+	}{
+		"pending":                         {},
+		"deleted":                         {row: pgfake.Row{Deleted: true}, keeps: true},
+		"ignored and deleted":             {row: pgfake.Row{Deleted: true, PublishedAt: time.Now()}},
+		"undecodable, without any delete": {setup: refuse},
+		"published and deleted": {row: pgfake.Row{Deleted: true}, setup: func(r *rig) {
+			end, _ := r.server.LSN()
+			r.settledLSN.Store(uint64(end))
+		}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "")
+			r.recordSlot(t, 0)
+			tx := r.server.Begin()
+			tx.Insert(pgfake.Row{}, c.row, pgfake.Row{})
+			tx.Commit()
+			if c.setup != nil {
+				c.setup(r)
+			}
+			r.server.Noise(2 << 20)
+			r.server.Flush()
+
+			must(t, r.Abandon(t.Context()))
+			record, _, err := r.stateTable.ReadSlot(t.Context(), r.sql)
+			must(t, err)
+			if _, kept := r.server.Slot(slotName); kept != c.keeps || (record.DeletedAt != 0) != c.keeps {
+				t.Errorf("%s: the slot is kept: %v, and its record is %+v", name, kept, record)
+			}
+		})
+	}
 }

@@ -47,8 +47,8 @@ func (ctl *Controller) MustWait(ctx context.Context) (why string, err error) {
 	return why, err
 }
 
-// Abandon switches the table to polling and, if the disk guard still demands it, drops the slot and reports
-// the gap. It does not wait for Kafka, because the server's disk is at risk. It does nothing if another relay
+// Abandon switches the table to polling, drops the slot and reports the gap, if the disk guard still demands
+// that. It does not wait for Kafka, because the server's disk is at risk. It does nothing if another relay
 // has become leader.
 func (ctl *Controller) Abandon(ctx context.Context) error {
 	return ctl.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
@@ -69,12 +69,13 @@ func (ctl *Controller) Abandon(ctx context.Context) error {
 			}
 		}
 
+		if drop, err := ctl.confirmDrop(ctx, sql, info, status); !drop {
+			return err
+		}
 		if err := ctl.stateTable.WriteState(ctx, sql.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
 			return err
 		}
-
-		_, err := ctl.discardIfReplaceable(ctx, sql, info, status)
-		return err
+		return ctl.discard(ctx, sql, info, status)
 	})
 }
 

@@ -151,7 +151,7 @@ func (ctl *Controller) CheckIdle(ctx context.Context) (failure error) {
 
 // discardIfReplaceable drops the slot if polling can replace it. It returns the new state of the slot.
 func (ctl *Controller) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (slot.Status, error) {
-	if drop, err := ctl.confirmDrop(ctx, sql, status); !drop {
+	if drop, err := ctl.confirmDrop(ctx, sql, info, status); !drop {
 		return status, err
 	}
 	if err := ctl.discard(ctx, sql, info, status); err != nil {
@@ -160,12 +160,22 @@ func (ctl *Controller) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, 
 	return ctl.slots.Status(ctx, sql)
 }
 
-// confirmDrop reports whether the slot is to be dropped, in view of the deletes that other relays have seen too.
-func (ctl *Controller) confirmDrop(ctx context.Context, sql *pgx.Conn, status slot.Status) (bool, error) {
+// confirmDrop reports whether the slot is to be dropped, in view of the deletes that other relays have seen, and those in the slot.
+func (ctl *Controller) confirmDrop(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (bool, error) {
 	if drop := ctl.decide(status).drop; !drop || status.Lost() {
 		return drop, nil
 	}
-	err := ctl.recallDeletes(ctx, sql)
+	if err := ctl.recallDeletes(ctx, sql); err != nil {
+		return false, err
+	}
+	if drop := ctl.decide(status).drop; !drop || !status.Usable(info) {
+		return drop, nil
+	}
+
+	if err := ctl.slots.Owner().Verify(ctx, sql, ctl.outbox.Names.Slot()); err != nil {
+		return false, ignoreForeign(err)
+	}
+	err := ctl.searchSlot(ctx, sql, info, status)
 	return err == nil && ctl.decide(status).drop, err
 }
 
@@ -226,6 +236,7 @@ func (ctl *Controller) forgetSlot() {
 	ctl.setup.prepared = 0
 	ctl.setup.creatingAt = 0
 	ctl.polled.stop()
+	ctl.failedSearches.Store(0)
 }
 
 func ignoreForeign(err error) error {

@@ -62,6 +62,7 @@ func (s *Server) continuity() {
 	s.polledRows()
 	s.ignoredRows()
 	s.notes()
+	s.handleDeletedRows()
 	s.relisting()
 	s.messageChecks()
 	s.Handle(Statement{Match: Tagged("advance"), Params: []uint32{text, pgLSN}, Run: s.advance})

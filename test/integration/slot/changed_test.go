@@ -85,7 +85,7 @@ func TestTheTableChanges(t *testing.T) {
 	}
 }
 
-// ORMs often update a row in the transaction that inserts it. The stream publishes the inserted
+// ORMs often update a row in the transaction that inserts it. RELAY_MODE=wal publishes the inserted
 // values, whether the row is live or part of a backlog, and the relay warns.
 func TestRowsThatAreChanged(t *testing.T) {
 	t.Parallel()
@@ -102,7 +102,7 @@ func TestRowsThatAreChanged(t *testing.T) {
 			awaitMode(t, r, "wal")
 			write("1")
 			r.Await(t, "the application changes rows")
-			fixture.Contains(t, r.Log(), "RELAY_MODE=polling helps only if the update is in the inserting transaction")
+			fixture.Contains(t, r.Log(), "RELAY_MODE=auto helps only if the update is in the inserting transaction")
 			r.Stop(t)
 			write("2")
 			r = f.Relay(t).Ready(t)

@@ -110,3 +110,28 @@ func TestKeepRefusesHiddenTablesOfItsOwn(t *testing.T) {
 	f.Relay(t)
 	f.Events(t, 1)
 }
+
+func TestDiskGuardKeepsDeletedRowsThatNoRelayHasSeen(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
+	stop(t, f, streaming(t, f))
+	f.DB.Exec(t, insert(1)+transient(2)+insert(3))
+	fill(t, f, 70)
+
+	r := f.Relay(t)
+	expect(t, f, "1 2 3")
+	fixture.Contains(t, r.Log(), "has the only copy of an event")
+}
+
+func TestFallbackThatMissesDeletedRowsIsNotReady(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	f.DB.Exec(t, "ALTER ROLE "+f.UseRelayRole(t)+" NOREPLICATION")
+	r := f.Relay(t).Ready(t)
+	awaitMode(t, r, "polling")
+
+	fixture.Await(t, "the relay is not ready", func() bool {
+		f.DB.Exec(t, transient(1))
+		return strings.Contains(r.Status().Reason, "deletes rows before a poll reads them")
+	})
+}

@@ -213,7 +213,7 @@ func pauseCost(cfg config.Config) string {
 	return fmt.Sprintf(
 		"Meanwhile the replication slot retains WAL, up to REPLICATION_MAX_RETAINED_WAL=%v. "+
 			"Beyond that it is dropped, and the rows are published from the table.\n"+
-			"The relay keeps the slot, without a limit, if it has seen the application delete rows or the stream waits for standbys.",
+			"The relay keeps the slot, without a limit, if the application deletes rows or the stream waits for standbys.",
 		cfg.Replication.MaxRetainedWAL)
 }
 

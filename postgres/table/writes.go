@@ -1,0 +1,50 @@
+package table
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/postgres"
+)
+
+// Writes are a table's statistics since PostgreSQL last reset them. A backend can report its share 10 s late.
+type Writes struct {
+	Inserted, Updated, Deleted int64 // including what was rolled back
+
+	Live      int64 // committed inserts minus committed deletes, but at least 0
+	Estimates int64 // runs of VACUUM and ANALYZE, each of which replaces Live
+
+	NextXID uint32 // the first transaction id that was unassigned
+}
+
+// ReadWrites returns the statistics of the table and its partitions.
+func (o *Outbox) ReadWrites(ctx context.Context, conn *pgx.Conn, info Info) (w Writes, err error) {
+	err = postgres.Query(ctx, conn, `/* walrelay:write-statistics */
+SELECT coalesce(sum(n_tup_ins), 0)::bigint, coalesce(sum(n_tup_upd), 0)::bigint, coalesce(sum(n_tup_del), 0)::bigint, coalesce(sum(n_live_tup), 0)::bigint,
+       coalesce(sum(vacuum_count + autovacuum_count + analyze_count + autoanalyze_count), 0)::bigint, pg_snapshot_xmax(pg_current_snapshot())::xid::text::bigint
+FROM pg_stat_user_tables s JOIN pg_class c ON c.oid = s.relid AND c.relkind <> 'p'
+WHERE relid = ANY ($1::oid || ARRAY(SELECT relid::oid FROM pg_partition_tree($1::oid::regclass)))`, info.TableOID).
+		Scan(&w.Inserted, &w.Updated, &w.Deleted, &w.Live, &w.Estimates, &w.NextXID)
+	if err != nil {
+		return w, fmt.Errorf("read the statistics of %s: %w", o.Table, err)
+	}
+	return w, nil
+}
+
+// CountWrittenSince counts the rows that transaction xid or a later one has written, and those of them that are
+// pending. It reads the whole table, with a short timeout.
+func (o *Outbox) CountWrittenSince(ctx context.Context, conn *pgx.Conn, info Info, xid uint32) (rows, pending int64, err error) {
+	sql := fmt.Sprintf("SELECT count(*), count(*) FILTER (WHERE %s) FROM %s WHERE age(xmin) <= age('%d'::xid)", info.Model.PendingSQL(""), o.Table.SQL(), xid)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	err = postgres.WithShortTimeout(ctx, conn, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, sql, pgx.QueryExecModeExec).Scan(&rows, &pending)
+	})
+	if err != nil {
+		return 0, 0, fmt.Errorf("count the new rows of %s: %w", o.Table, err)
+	}
+	return rows, pending, nil
+}

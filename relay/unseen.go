@@ -1,0 +1,148 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/timing"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
+)
+
+// A poll never sees a row that the application deletes in the inserting transaction. A relay that has fallen back to
+// polling therefore checks that the committed inserts in the table's statistics have been settled, or are still in the
+// table. The deletes alone prove nothing, because a job may delete published rows.
+
+const (
+	unseenInterval = 4 * time.Second
+	statisticsLag  = 12 * time.Second // see table.Writes
+	unseenWindow   = 10 * time.Minute // after which the counts restart, so that old differences hide no loss
+	unseenNotice   = 15 * time.Minute // for which a loss makes the relay unready
+)
+
+// insertBalance compares the inserts into the table with the rows that were settled, during one window. It counts the inserts
+// of a period that begins and ends statisticsLag inside that window, so that late statistics cannot look like a loss.
+type insertBalance struct {
+	began       time.Time
+	first, last table.Writes
+	settled     int64 // by this relay, before the window
+	accounted   int64 // rows that were settled during it, by any relay
+
+	inserted, deleted int64
+	suspected         int64 // the value of inserted at suspectedAt, when it exceeded accounted
+	suspectedAt       time.Time
+}
+
+// add takes a sample, and reports whether inserts are unaccounted for although all statistics have arrived.
+func (b *insertBalance) add(now time.Time, w table.Writes, settled int64) (suspect bool) {
+	last := b.last
+	if now.Sub(b.began) > unseenWindow || w.Inserted < last.Inserted || w.Deleted < last.Deleted {
+		*b = insertBalance{began: now, first: w, last: w, settled: settled}
+		return false
+	}
+
+	b.last = w
+	b.accounted = max(settled-b.settled, w.Updated-b.first.Updated) // the updates include the marks of other shards
+	if b.first.Updated > 0 && now.Sub(b.began) < statisticsLag+unseenInterval {
+		return false // these inserts can be those of rows that were marked before the window
+	}
+
+	inserted := w.Inserted - last.Inserted
+	deleted := w.Deleted - last.Deleted
+	liveIsExact := w.Estimates == last.Estimates && (w.Live > 0 || deleted <= inserted)
+	if liveIsExact { // nothing else tells a commit from a rollback
+		b.inserted += max(0, min(inserted, w.Live-last.Live+deleted))
+		b.deleted += deleted
+	}
+
+	if b.suspected > b.accounted {
+		return now.Sub(b.suspectedAt) >= statisticsLag
+	}
+	if b.inserted > b.accounted && b.deleted > 0 {
+		b.suspected = b.inserted
+		b.suspectedAt = now
+	}
+	return false
+}
+
+// unseen returns a lower bound of the rows that were deleted unpublished, given the table's rows from this window.
+func (b *insertBalance) unseen(rows, pending int64) int64 {
+	return min(b.deleted, b.suspected-rows, b.suspected-b.accounted-pending)
+}
+
+// unseenRows is a loss that watchUnseen has found.
+type unseenRows struct {
+	rows int64
+	at   time.Time
+}
+
+// watchUnseen runs next to a polling session, until ctx is cancelled.
+func (s *sources) watchUnseen(ctx context.Context) error {
+	own := postgres.NewPool(s.outbox.Database, 1)
+	defer own.CloseIdle()
+
+	var balance insertBalance
+	for wait := time.Duration(0); timing.Sleep(ctx, wait) == nil; {
+		info := s.poll.State().Table()
+		if info == nil || !s.isLeader() || s.current().why == nil {
+			balance = insertBalance{}
+			wait = fitnessInterval
+			continue
+		}
+		if info.MarkMovesRows || (s.outbox.AfterPublish == checkpoint.Delete && !s.outbox.Shard.Whole()) {
+			return nil // the statistics cannot tell the work of the relays from that of the application
+		}
+
+		err := cmp.Or(s.host.queries, own).With(ctx, func(conn *pgx.Conn) (err error) {
+			wait, err = s.checkUnseen(ctx, conn, *info, &balance)
+			return err
+		})
+		if err != nil && ctx.Err() == nil {
+			s.log.Debug("cannot check whether polling misses deleted rows", "error", err)
+			wait = max(wait, unseenInterval)
+		}
+	}
+	return nil
+}
+
+// checkUnseen takes one sample, and returns the time until the next.
+func (s *sources) checkUnseen(ctx context.Context, conn *pgx.Conn, info table.Info, balance *insertBalance) (time.Duration, error) {
+	settled := func() int64 { return int64(counterValue(s.shared.Metrics.Settled)) }
+	writes, err := s.outbox.ReadWrites(ctx, conn, info)
+	if err != nil || !balance.add(time.Now(), writes, settled()) {
+		return unseenInterval, err
+	}
+
+	suspect := *balance
+	*balance = insertBalance{}
+	rows, pending, err := s.outbox.CountWrittenSince(ctx, conn, info, suspect.first.NextXID)
+	suspect.accounted = max(suspect.accounted, settled()-suspect.settled)
+	lost := suspect.unseen(rows, pending)
+	if err != nil || lost <= 0 {
+		return time.Minute, err // the count is too costly to repeat soon
+	}
+
+	s.lifecycle.ObserveDeletes(true)
+	reported := s.unseenError() != nil
+	s.unseen.Store(&unseenRows{rows: lost, at: time.Now()})
+	if !reported {
+		s.log.Error("polling misses events, so the relay is not ready", "error", s.unseenError())
+	}
+	return unseenInterval, nil
+}
+
+// unseenError returns an error if the relay polls as a fallback, and has recently missed events.
+func (s *sources) unseenError() error {
+	last := s.unseen.Load()
+	why := s.current().why
+	if last == nil || why == nil || time.Since(last.at) > unseenNotice {
+		return nil
+	}
+	return fmt.Errorf("the application deletes rows before a poll reads them (at least %d), and those events are lost unless a slot holds them; "+
+		"the relay cannot stream, because %w", last.rows, why)
+}

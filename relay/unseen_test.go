@@ -1,0 +1,49 @@
+package relay
+
+import (
+	"testing"
+	"time"
+
+	"walrelay/postgres/table"
+)
+
+func TestInsertBalance(t *testing.T) {
+	// Each case is what happens between two samples. kept and pending are the new rows that stay in the table.
+	for name, c := range map[string]struct {
+		change                 table.Writes
+		settled, kept, pending int64
+		lost                   bool
+	}{
+		"the service deletes its rows":      {change: table.Writes{Inserted: 5, Deleted: 5}, lost: true},
+		"it deletes some":                   {change: table.Writes{Inserted: 10, Updated: 8, Deleted: 2, Live: 8}, settled: 8, kept: 8, lost: true},
+		"it deletes some, the relay others": {change: table.Writes{Inserted: 10, Deleted: 10}, settled: 8, lost: true},
+		"the relay deletes":                 {change: table.Writes{Inserted: 5, Deleted: 5}, settled: 5},
+		"a job deletes marked rows at once": {change: table.Writes{Inserted: 5, Updated: 5, Deleted: 5}, settled: 5},
+		"a job deletes old rows":            {change: table.Writes{Inserted: 1, Updated: 1, Deleted: 50, Live: -49}, settled: 1, kept: 1},
+		"a job and rollbacks":               {change: table.Writes{Inserted: 5, Deleted: 5, Live: -5}},
+		"a job, rollbacks and vacuum":       {change: table.Writes{Inserted: 5, Deleted: 5, Estimates: 1}},
+		"a job and ignored rows":            {change: table.Writes{Inserted: 5, Deleted: 5}, kept: 5},
+		"a job and a backlog":               {change: table.Writes{Inserted: 9, Updated: 4, Deleted: 4, Live: 5}, settled: 4, kept: 5, pending: 5},
+		"a job and another shard":           {change: table.Writes{Inserted: 8, Updated: 8, Deleted: 8}, settled: 4},
+	} {
+		var b insertBalance
+		now := time.Now()
+		w := table.Writes{Inserted: 1e6, Updated: 1e6, Live: 1e6}
+		lost := false
+		for n := range int64(100) {
+			if b.add(now, w, n*c.settled) && b.unseen(n*c.kept, n*c.pending) > 0 {
+				lost = true
+			}
+
+			now = now.Add(unseenInterval)
+			w.Inserted += c.change.Inserted
+			w.Updated += c.change.Updated
+			w.Deleted += c.change.Deleted
+			w.Live += c.change.Live
+			w.Estimates += c.change.Estimates
+		}
+		if lost != c.lost {
+			t.Errorf("%s: a loss is reported: %v, want %v", name, lost, c.lost)
+		}
+	}
+}

@@ -1,0 +1,204 @@
+package replication
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/outbox"
+	"walrelay/postgres"
+)
+
+// Some ORMs insert a row and fill it in before the commit, but the stream has only the insert. With RELAY_MODE=auto, a
+// session therefore compares the first event of each type with its row. If they differ, or a later sample does (updateCheck),
+// the process reads every event of that type from the table.
+
+const (
+	// maxCheckedTypes bounds the memory and the queries if a writer puts an id into the type.
+	maxCheckedTypes = 4096
+
+	// visibilityWait is how long the first event of a type waits for its transaction to become visible. A commit
+	// that waits for a synchronous standby can take any time, and must not stop a stream that needs no table.
+	visibilityWait = 2 * time.Second
+
+	// rereadIdle is how long the lookup connection stays open after it has read an event of an updated type.
+	rereadIdle = time.Minute
+)
+
+// eventType is a hash of the aggregate type and the event type.
+type eventType uint64
+
+var typeSeed = maphash.MakeSeed()
+
+func typeOf(ev *outbox.Event) eventType {
+	return eventType(31*maphash.Bytes(typeSeed, ev.AggregateType) + maphash.Bytes(typeSeed, ev.EventType))
+}
+
+// typeChecks is what the stream goroutine knows about the types of a session.
+type typeChecks struct {
+	checked   map[eventType]bool // an event has matched its row, or had none
+	invisible bool               // the last comparison has found its transaction invisible, even after visibilityWait
+	rereadAt  time.Time
+}
+
+// useCommitted replaces the streamed row with the table's version, if the application may have completed that after the insert.
+func (s *session) useCommitted(r *streamedRow) error {
+	if sampled := s.updates.differing.Load(); sampled != nil {
+		s.updates.differing.Store(nil)
+		s.rereadType(sampled.eventType, sampled.id)
+	}
+
+	kind := typeOf(r.event)
+	updated := s.source.updatedTypes[kind]
+	if !updated && (s.types.checked[kind] || len(s.types.checked) >= maxCheckedTypes) {
+		return nil
+	}
+	if s.decoder.Outdated() || s.decoder.RelationID() != s.info.TableOID || !r.id.IsComplete() {
+		return nil // refresh has read the row, or the table cannot have it
+	}
+
+	if updated {
+		s.types.rereadAt = time.Now()
+	}
+	stored, err := s.awaitCommitted(r.id, updated)
+	switch {
+	case err != nil || stored.invisible:
+		return err
+	case stored.event == nil || stored.equals(r):
+		s.types.checked[kind] = true
+	case stored.mayBeCommitted(updated):
+		r.event = stored.event
+		r.fault = stored.fault
+		s.window.KeepOrder(r.event)
+		s.rereadType(kind, r.id.ID())
+	}
+	return nil
+}
+
+func (s *session) rereadType(kind eventType, row string) {
+	types := s.source.updatedTypes
+	if len(types) == 0 {
+		s.log.Info("the application changes rows after inserting them: events of those types are read from the table, with one query each", "row", row)
+	}
+	if len(types) < maxCheckedTypes {
+		types[kind] = true
+	}
+}
+
+// awaitCommitted reads the row once the table is not locked and the transaction is visible. Unless the row is
+// required, the second wait is limited.
+func (s *session) awaitCommitted(row checkpoint.Row, required bool) (storedRow, error) {
+	began := time.Now()
+	for delay := retryMin; ; delay = min(2*delay, retryMax) {
+		stored, err := s.lookup.readCommitted(row, s.txn.begin.XID)
+		switch {
+		case postgres.IsLockTimeout(err):
+		case err != nil:
+			return stored, fmt.Errorf("compare row %s with the table: %w", row.ID(), err)
+		case !stored.invisible, !required && (s.types.invisible || time.Since(began) >= visibilityWait):
+			s.types.invisible = stored.invisible
+			return stored, nil
+		}
+
+		due := make(chan struct{})
+		time.AfterFunc(delay, func() { close(due) })
+		if err := s.wait(func() bool { return false }, due); err != nil {
+			return stored, err
+		}
+	}
+}
+
+// storedRow is the table's version of a streamed row.
+type storedRow struct {
+	event *outbox.Event // nil if the table has none
+	fault *decoder.RowError
+
+	invisible bool // the inserting transaction is not visible yet
+	pending   bool
+	large     bool // its payload was not read
+	sameXID   bool // that transaction has written this version, outside a savepoint
+}
+
+// mayBeCommitted reports whether the inserting transaction may have left this version. A savepoint has its own transaction
+// id, which SQL cannot tell from that of a later transaction. A later version of a pending row is what a poll would publish.
+func (v storedRow) mayBeCommitted(typeIsUpdated bool) bool {
+	erased := v.event.Payload == nil && !v.large
+	return v.sameXID || (!erased && (v.pending || typeIsUpdated))
+}
+
+func (v storedRow) equals(r *streamedRow) bool {
+	a, b := v.event, r.event
+	same := func(x, y []byte) bool { return bytes.Equal(x, y) && (x == nil) == (y == nil) }
+	return (v.fault == nil) == (r.fault == nil) && same(a.Payload, b.Payload) && same(a.Headers, b.Headers) &&
+		same(a.AggregateType, b.AggregateType) && same(a.AggregateID, b.AggregateID) && same(a.EventType, b.EventType) &&
+		same(a.Topic, b.Topic) && same(a.PartitionKey, b.PartitionKey) && a.CreatedAt.Equal(b.CreatedAt) &&
+		slices.EqualFunc(a.Columns, b.Columns, func(x, y outbox.Value) bool { return same(x.Text, y.Text) })
+}
+
+// readCommitted reads the row that transaction xid has inserted. It finds none if several rows have those keys.
+func (l *lookup) readCommitted(row checkpoint.Row, xid uint32) (stored storedRow, err error) {
+	if err := l.prepareReread(); err != nil {
+		return stored, err
+	}
+
+	where := l.matchSQL(row)
+	if model := l.info.Model; model.Keys.ID == model.Keys.SecondaryKey && !model.ReusableIDs() && model.IDArrayType() != "uuid[]" {
+		where += fmt.Sprintf(" AND xmin = '%d'::xid", xid) // nothing else shows that the id was not reused
+	}
+	sql := "/* walrelay:committed-row */ SELECT pg_current_snapshot()::text, r.* FROM (SELECT) one LEFT JOIN (" + l.selectSQL(where, 2) + ") r ON true"
+
+	var found [][][]byte
+	id, secondary := row.Keys()
+	err = l.Query(func(ctx context.Context, conn *pgx.Conn) error {
+		result := conn.PgConn().ExecParams(ctx, sql, [][]byte{[]byte(id), []byte(secondary)}, nil, nil, nil).Read()
+		found = result.Rows
+		return result.Err
+	})
+	switch {
+	case postgres.IsUnsendableValue(err), err == nil && len(found) != 1:
+		return stored, nil
+	case err != nil:
+		return stored, err
+	}
+
+	snapshot, err := checkpoint.ParseSnapshot(string(found[0][0]))
+	if err != nil {
+		return stored, err
+	}
+
+	values := found[0][1:]
+	stored.invisible = !snapshot.Sees(xid)
+	if stored.invisible || values[xminColumn] == nil {
+		return stored, nil
+	}
+
+	stored.pending = string(values[pendingColumn]) == "t"
+	stored.large = string(values[largeColumn]) == "t"
+	stored.sameXID = string(values[xminColumn]) == strconv.FormatUint(uint64(xid), 10)
+	stored.event, stored.fault, err = l.decode(values)
+	return stored, err
+}
+
+// decode converts a result row of selectSQL. The event is valid until the next call.
+func (l *lookup) decode(values [][]byte) (*outbox.Event, *decoder.RowError, error) {
+	large := string(values[largeColumn]) == "t"
+	ev, err := l.rows.Row(values[firstEventColumn:], large)
+	fault, ok := errors.AsType[*decoder.RowError](err)
+	if err != nil && !ok {
+		return nil, nil, err
+	}
+
+	if large {
+		ev.Size = l.shared.RowLimit + 1
+	}
+	return ev, fault, nil
+}

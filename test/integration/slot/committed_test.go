@@ -1,0 +1,73 @@
+package slot
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+// filledIn returns a transaction that inserts a placeholder and completes it as event n.
+func filledIn(n int, savepoint string) string {
+	return fmt.Sprintf("BEGIN; %s %s UPDATE outbox SET payload = '%d' WHERE id = lastval(); COMMIT;", insert(0), savepoint, n)
+}
+
+func TestAutoPublishesTheCommittedRow(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		savepoint string
+		options   []fixture.Option
+	}{
+		"defaults":  {},
+		"savepoint": {savepoint: "SAVEPOINT s;"},
+		"delete": {options: []fixture.Option{
+			fixture.Set("RELAY_AFTER_PUBLISH", "delete"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Payload("bytea"),
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := auto(t, c.options...)
+			r := streaming(t, f)
+			f.DB.Exec(t, strings.Replace(insert(1), "placed", "complete", 1)) // another type proves nothing
+			f.Events(t, 1)
+			f.DB.Exec(t, filledIn(2, c.savepoint)+insert(3))
+			f.DB.Exec(t, filledIn(4, c.savepoint))
+			f.Events(t, 4)
+			stop(t, f, r)
+
+			f.DB.Exec(t, filledIn(5, c.savepoint))
+			r = streaming(t, f)
+			f.Settled(t)
+			r.Stop(t)
+
+			var got []string
+			for _, record := range f.ReadAll(t) {
+				if strings.HasSuffix(record.Topic, "placed") {
+					got = append(got, string(record.Value))
+				}
+			}
+			if strings.Join(got, " ") != "2 3 4 5" {
+				t.Errorf("Kafka has %v, want 2 3 4 5", got)
+			}
+		})
+	}
+}
+
+func TestCompleteRowsAreNotReadAgain(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	f.DB.Exec(t, "ALTER TABLE outbox ADD note text")
+	r := streaming(t, f)
+	f.DB.Exec(t, insert(1)+"UPDATE outbox SET note = 'checked'")
+	f.Settled(t)
+	stop(t, f, r)
+	if strings.Contains(r.Log(), "the application changes rows") {
+		t.Error("the update of another column counts as a change of the event")
+	}
+
+	f.DB.Exec(t, insert(2))
+	f.DB.Exec(t, "UPDATE outbox SET payload = NULL") // must not become a tombstone
+	streaming(t, f)
+	expect(t, f, "1 2")
+}
