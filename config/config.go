@@ -11,6 +11,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/caarlos0/env/v11"
 
@@ -109,6 +110,7 @@ func load(environ, optional []string, unknown Problems, warnings []string) (cfg 
 // variable is first parsed separately. Invalid ones keep their defaults.
 func parse(cfg *Config, vars map[string]string, optional []string) Problems {
 	var problems Problems
+	var explicit []string
 	good := maps.Clone(vars)
 	for _, s := range Settings() {
 		value := vars[s.Name]
@@ -124,12 +126,16 @@ func parse(cfg *Config, vars map[string]string, optional []string) Problems {
 			problems = append(problems, s.explain(value, err))
 			delete(good, s.Name)
 		}
+		if s.Default != "" && relay.IsGuarded(s.Name) {
+			explicit = append(explicit, s.Name)
+		}
 	}
 
 	if err := parseError(cfg, good); err != nil {
 		panic(fmt.Sprintf("config: a default cannot be read: %v", err)) // a bug in a struct tag
 	}
 
+	cfg.Relay.Explicit = strings.Join(explicit, ",")
 	return problems
 }
 

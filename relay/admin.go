@@ -31,8 +31,20 @@ func (a Admin) Setup() setup.Settings {
 		Slot: a.Replication.Slot, Publication: a.Replication.Publication, MessagePrefix: a.Replication.MessagePrefix,
 		OID: a.Internal.TableOID, Program: table.Program(a.Internal.Program), Dial: a.Dial, KeepDeadLetters: a.Relay.KeepDeadLetters,
 		RowLimit: a.Kafka.RowLimit(), Encoded: a.Kafka.Schemas.URL != "", Partitioner: string(a.Kafka.Partitioner),
-		PublishExisting: a.Relay.ExistingRows == PublishRows,
+		Choices: Options(a).choices(),
 	}
+}
+
+// Acceptance returns the work of walrelay accept for these options, whose brokers have the given cluster id. It opens no connection.
+func (a Admin) Acceptance(cluster string) (admission.Acceptance, error) {
+	outbox, routes, err := setup.Routed(a.Setup())
+	if err != nil {
+		return admission.Acceptance{}, err
+	}
+
+	o := Options(a)
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	return admission.Acceptance{Outbox: outbox, Shards: o.Relay.Shards, Cluster: cluster, Partitioner: o.partitioner(routes)}, nil
 }
 
 // Peek reads the status of an outbox from PostgreSQL, without a running relay and without writing.

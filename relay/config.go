@@ -59,10 +59,15 @@ type Config struct {
 	DeadLetterTopic string                  `env:"RELAY_DEAD_LETTER_TOPIC" doc:"Optional topic that receives a copy of each dead letter, with the reason in its headers. The dead-letter table stores the row either way."`
 	Retention       time.Duration           `env:"OUTBOX_RETENTION" envDefault:"0s" examples:"12h or 7d" doc:"How long published rows are kept with RELAY_AFTER_PUBLISH=mark, at least 1h; 0s keeps them forever. Requires DELETE and, for daily partitions, membership in the table owner's role."`
 	ExistingRows    admission.ExistingRows  `env:"RELAY_EXISTING_ROWS" case:"lower" envDefault:"auto" doc:"What happens to rows that are pending at the first start: auto (publish up to 10000, refuse to start with more), publish, or skip (mark them as published). With RELAY_AFTER_PUBLISH=keep, they are published only with publish, and only if the slot does not exist yet."`
+	Accept          string                  `env:"RELAY_ACCEPT" case:"upper" doc:"Comma-separated variables whose difference from the stored settings does not make the relay wait, such as ROUTER_TOPIC, KAFKA_BROKERS (another cluster) or DATABASE_URL (a new server and host). Use it where you cannot run walrelay accept."`
 	Shards          int                     `env:"RELAY_SHARDS" envDefault:"1" doc:"Number of shards into which the table is split by a hash of the record key, 1 to 64. Each is published independently. After the first start, change it with walrelay reshard."`
 	SweepInterval   time.Duration           `env:"RELAY_SWEEP_INTERVAL" envDefault:"1m" doc:"Interval of the reconciliation scan, which publishes pending rows that the stream did not deliver, 1s to 1h; 0s disables it."`
 	MemoryLimit     size.Bytes              `env:"RELAY_MEMORY_LIMIT" envDefault:"64MiB" doc:"Soft memory limit of the process, at least 32MiB. Each additional pipeline or shard adds 16MiB to the default and 8MiB to the minimum. Many Kafka topics and partitions also raise the default, and very many dead letters can exceed any value. Up to 1/8 tracks acknowledged rows that are not yet marked or deleted (about 95,000 at 64MiB)."`
 	ShutdownTimeout time.Duration           `env:"RELAY_SHUTDOWN_TIMEOUT" envDefault:"10s" doc:"How long shutdown waits for Kafka to acknowledge in-flight records, 0s to 5m."`
+
+	// Explicit lists, separated by commas, variables that were set although they may have their default, which therefore does
+	// not count as lost. The walrelay command derives it from the environment. Programs use Accept.
+	Explicit string
 }
 
 // UsesDeadLetters reports whether unpublishable rows are dead-lettered instead of halting the relay.
@@ -78,7 +83,7 @@ var errNoRetention = errors.New("OUTBOX_RETENTION deletes rows that are marked a
 
 // Validate returns an error for each invalid setting, naming its environment variable.
 func (c Config) Validate() []error {
-	var errs []error
+	errs := c.validateAccept()
 	if c.Mode != Auto && c.Mode != WAL && c.Mode != Polling {
 		errs = append(errs, fmt.Errorf("RELAY_MODE: %q is unknown: use auto, wal or polling", c.Mode))
 	}

@@ -18,7 +18,6 @@ import (
 	"walrelay/postgres/settle"
 	"walrelay/postgres/setup"
 	"walrelay/postgres/slot"
-	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 	"walrelay/relay/admission"
 	"walrelay/relay/maintenance"
@@ -88,11 +87,11 @@ func New(o Options) (*Relay, error) {
 
 	r.monitor = monitor.New(target, (*monitored)(r), o.Log)
 	o.Registry.MustRegister(r.monitor, prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "walrelay_cluster_differs", Help: "1 while this relay is a standby with another Kafka cluster than the leader."},
-		func() float64 { return delivery.Bit(r.source.leaderDifferences().Has(state.ClusterVariable)) }))
+		Name: "walrelay_cluster_differs", Help: "1 while this relay waits because the leader has another Kafka cluster."},
+		func() float64 { return delivery.Bit(r.source.clusterDiffers()) }))
 
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,
-		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, IsStandby: r.source.isStandby, Registry: o.Registry, Log: o.Log}
+		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, IsStandby: r.source.IsStandby, Registry: o.Registry, Log: o.Log}
 	tasks.UnstoredIgnored = r.source.shared.UnstoredIgnored
 	tasks.Streamed = r.source.streamed
 	tasks.CopyPool = o.Internal.Queries
@@ -142,7 +141,6 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
 	o.Registry.MustRegister(src.changes)
-	src.outbox.SkippedCheck = func(warning, remedy string) { logonce.Warn(o.Log, warning, warning, "remedy", remedy) }
 	src.fitness.problem.Store(&errUnverified)
 	src.active.Store(&activeMode{mode: WAL})
 
@@ -174,6 +172,7 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 	src.tables = admission.NewTables(admission.Options{
 		Outbox: &src.outbox, Slots: src.slots, DeadLetters: src.deadLetters, Existing: src.existing, Relay: src, Log: o.Log,
 		Streams: src.mode != Polling, ExactlyOnce: src.guarantee.Transactional(), Discovered: o.Internal.TableRemoved != nil,
+		Partitioner: o.partitioner(routes), Memory: cmp.Or(o.Internal.Memory, new(admission.Memory)),
 	}, o.Registry)
 	var tables delivery.Tables = src.tables
 	if o.Internal.Temporary {
@@ -215,6 +214,10 @@ func (o Options) setup() (settings setup.Settings, err error) {
 	settings = Admin(o).Setup()
 	settings.Shard, err = o.shardID()
 	return settings, err
+}
+
+func (o Options) partitioner(routes *router.Router) admission.Partitioner {
+	return admission.Partitioner{Routes: routes, Kafka: o.Kafka.ResolveSchemes(), KafkaOpts: o.KafkaOpts, Pooled: o.Internal.Pooled != nil, Log: o.Log}
 }
 
 func (o Options) monitorTarget(t *table.Outbox, slots *slot.Manager) monitor.Target {

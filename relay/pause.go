@@ -73,6 +73,9 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 		if _, err := s.tables.Gate.Check(ctx, conn, info); err != nil {
 			return err
 		}
+		if err := s.tables.Settings.CheckLeader(ctx, conn, info); err != nil {
+			return err
+		}
 
 		if verifyLock != nil {
 			if err := verifyLock(ctx); err != nil {

@@ -1,87 +1,111 @@
 package relay
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/logonce"
-	"walrelay/postgres/leader"
+	"walrelay/internal/timing"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/relay/admission"
 	"walrelay/relay/monitor"
 	"walrelay/sink/clusterid"
 )
 
-// A relay compares its settings with the stored ones as a new leader and as a standby. A difference only causes a
-// warning, because it may be a deliberate change that is being rolled out.
+// This file connects admission.SettingsGate to a running relay, and keeps the stored cluster id current.
 
-// leaderRouting is what a leader knows of the Routing in walrelay_state.
-type leaderRouting struct {
+const (
+	gateInterval     = 2 * time.Second // between the decisions of a relay that waits
+	gateSlotInterval = 5 * time.Second // between its checks for a lost slot
+	clusterMaxAge    = time.Second     // of the id with which a standby decides
+)
+
+// leaderCluster is what a leader knows of the cluster id in walrelay_state.
+type leaderCluster struct {
 	sync.Mutex
-	stored  table.Routing
-	cluster string    // the latest id that this leader or its predecessor is known to have had
+	stored  string
 	retryAt time.Time // of a write that has failed
 }
 
-// Routing returns the Routing that this relay stores as the leader.
-func (s *sources) Routing() table.Routing {
-	r := s.outbox.Routing
-	r.Cluster = s.host.cluster.ID()
-	return r
+// Cluster returns the id of the relay's Kafka cluster, or "".
+func (s *sources) Cluster() string { return s.host.cluster.ID() }
+
+// Succeed records the cluster id that the last leader had stored, and the one that walrelay_state has now.
+func (s *sources) Succeed(last, stored string) {
+	s.leading.Lock()
+	defer s.leading.Unlock()
+
+	s.leading.stored = stored
+	if last != "" && last != stored {
+		clusterid.WarnReplaced(s.log, last, stored)
+	}
 }
 
-// Succeed warns if a new leader differs from the last one. stored is the Routing that walrelay_state has now.
-func (s *sources) Succeed(last state.Settings, info table.Info, stored table.Routing) {
-	if d := state.For(&s.outbox).Compare(last, info, ""); len(d) > 0 { // noteRouting compares the cluster, which may become known later
-		logonce.Warn(s.log, "succeeds "+d.String(), "this relay has other settings than the last leader", "differences", d.String(),
-			"remedy", "if that is unintended, restore the previous values, and then run "+s.outbox.Command("audit"))
+// checkSettings stores a leader's cluster id, or repeats the decision of the gate if that is due. It returns when that is due next.
+func (s *sources) checkSettings(ctx context.Context, due time.Time) time.Time {
+	gate := s.tables.Settings
+	switch {
+	case s.shared.Outbox.Temporary:
+	case s.isLeader() || s.paused.Load() != nil:
+		s.storeCluster(ctx)
+	case s.IsStandby() && !time.Now().Before(due) && (gate.Waiting() != nil || gate.Outdated()):
+		err := s.withConn(ctx, func(conn *pgx.Conn) error {
+			info, err := s.outbox.Describe(ctx, conn)
+			if err != nil {
+				return err
+			}
+			return s.checkGate(ctx, conn, info)
+		})
+		if err != nil && !errors.As(err, new(*admission.WaitError)) { // the monitor reports connection failures
+			s.log.Debug("cannot compare the settings with the stored ones", "error", err)
+		}
+		return time.Now().Add(s.host.interval(gateInterval, false))
+	}
+	return due
+}
+
+// checkGate returns a *admission.WaitError if this standby may not take over.
+func (s *sources) checkGate(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	if s.shared.Outbox.Temporary || !s.IsStandby() {
+		return nil
 	}
 
-	l := &s.leading
-	l.Lock()
-	l.stored = stored
-	l.cluster = cmp.Or(last.Routing.Cluster, l.cluster)
-	l.Unlock()
-	s.noteRouting()
+	s.host.cluster.Refresh(ctx, clusterMaxAge)
+	return s.tables.Settings.CheckStandby(ctx, conn, info)
 }
 
-// noteRouting warns if the leader's cluster is not the last known one. It returns the Routing, and whether to store it now.
-func (s *sources) noteRouting() (own table.Routing, due bool) {
-	own = s.Routing()
-	l := &s.leading
-	l.Lock()
-	defer l.Unlock()
-
-	if own.Cluster != "" && l.cluster != "" && own.Cluster != l.cluster {
-		clusterid.WarnReplaced(s.log, l.cluster, own.Cluster)
-	}
-	l.cluster = cmp.Or(own.Cluster, l.cluster)
-	return own, own.Cluster != "" && own != l.stored && !time.Now().Before(l.retryAt)
-}
-
-// storeRouting stores what a leader has learned since its session began, which is normally its cluster id. It runs
-// outside the session and on another connection, so that it can neither delay nor stop publishing.
-func (s *sources) storeRouting(ctx context.Context) {
-	if !s.isLeader() || s.shared.Outbox.Temporary || !s.shared.HasState() {
+// storeCluster stores an id that a leader has learned since its session began. It runs outside the session and on another
+// connection, so that it can neither delay nor stop publishing.
+func (s *sources) storeCluster(ctx context.Context) {
+	if !s.shared.HasState() {
 		return
 	}
-	own, due := s.noteRouting()
+
+	s.host.cluster.Refresh(ctx, admission.ClusterInterval)
+	own := s.Cluster()
+
+	l := &s.leading
+	l.Lock()
+	before := l.stored
+	due := own != "" && own != before && !time.Now().Before(l.retryAt)
+	l.Unlock()
 	if !due {
 		return
+	}
+	if before != "" {
+		clusterid.WarnReplaced(s.log, before, own)
 	}
 
 	var stored bool
 	err := s.withConn(ctx, func(conn *pgx.Conn) (err error) {
-		stored, err = state.For(&s.outbox).StoreRouting(ctx, conn, own, s.shared.Leadership.Process())
+		stored, err = state.For(&s.outbox).ReplaceCluster(ctx, conn, before, own)
 		return err
 	})
 
-	l := &s.leading
 	l.Lock()
 	defer l.Unlock()
 	if err != nil || !stored {
@@ -92,75 +116,39 @@ func (s *sources) storeRouting(ctx context.Context) {
 	l.stored = own
 }
 
-// leaderCheck is a standby's comparison of its settings with those of the running leader.
-type leaderCheck struct {
-	confirmed atomic.Pointer[state.Differences] // nil before the first comparison
-
-	// Only the goroutine that calls checkFitness uses these.
-	last        state.Differences
-	unconfirmed bool // the comparison before the last had another result
-	incomplete  bool // the last comparison lacked this relay's cluster id, or preceded its time as the leader
-}
-
-// observe records the result of a comparison, and reports whether it confirms a difference. One result does not
-// suffice, because a new leader stores its settings only after it has taken the lock.
-func (c *leaderCheck) observe(d state.Differences) (confirmed bool) {
-	c.unconfirmed = len(d) > 0 && d.String() != c.last.String()
-	c.last = d
-	if !c.unconfirmed {
-		c.confirmed.Store(&d)
-	}
-	return len(d) > 0 && !c.unconfirmed
-}
-
-// compareWithLeader warns if this standby would publish otherwise than the leader.
-func (s *sources) compareWithLeader(ctx context.Context, conn *pgx.Conn, info table.Info, last state.Settings) {
-	if !s.view().Standby {
-		return
-	}
-
-	stored := state.For(&s.outbox)
-	cluster := s.host.cluster.ID()
-	s.standby.incomplete = cluster == "" && last.Routing.Cluster != ""
-
-	d := stored.Compare(last, info, cluster)
-	if len(d) > 0 {
-		holders, err := leader.ReadHolders(ctx, conn, info.TableOID)
-		if err != nil {
-			s.log.Debug("cannot compare the settings with the leader's", "error", err)
-			return
+// awaitGate blocks, without the advisory lock, until checkSettings finds no difference. Meanwhile it only replaces a slot
+// without which events would be lost.
+func (s *sources) awaitGate(ctx context.Context) error {
+	var slotDue time.Time
+	var lastError string
+	for s.tables.Settings.Waiting() != nil {
+		if s.lifecycle != nil && !time.Now().Before(slotDue) {
+			err := s.lifecycle.ReplaceLostSlot(ctx)
+			if err != nil && ctx.Err() == nil && err.Error() != lastError {
+				lastError = err.Error()
+				s.log.Warn("cannot check or recreate the slot while the relay waits", "error", err)
+			}
+			slotDue = time.Now().Add(gateSlotInterval)
 		}
-		if !holders.Shards[s.outbox.Shard] {
-			d = nil
+
+		if err := timing.Sleep(ctx, fitnessInterval); err != nil {
+			return err
 		}
-	}
-
-	if s.standby.observe(d) {
-		warning, remedy := stored.AdviseStandby(d)
-		logonce.Warn(s.log, "leader "+d.String(), warning, "remedy", remedy)
-	}
-}
-
-// needsComparison reports whether a standby that is otherwise verified must compare its settings again.
-func (s *sources) needsComparison() bool {
-	return len(s.standby.last) > 0 || (s.standby.incomplete && s.host.cluster.ID() != "")
-}
-
-// leaderDifferences returns how this relay differs from the leader, while it is a standby.
-func (s *sources) leaderDifferences() state.Differences {
-	if d := s.standby.confirmed.Load(); d != nil && s.isStandby() {
-		return *d
 	}
 	return nil
 }
 
-// differencesToDo returns the action for leaderDifferences, if there are any.
-func (s *sources) differencesToDo() []monitor.ToDo {
-	d := s.leaderDifferences()
-	if len(d) == 0 {
+// clusterDiffers reports whether this relay waits because a running leader has another Kafka cluster.
+func (s *sources) clusterDiffers() bool {
+	why := s.tables.Settings.Waiting()
+	return why != nil && why.Led && !why.Quiet && why.Differences.Has(state.ClusterVariable) && s.Cluster() != ""
+}
+
+// waitToDo returns the action for a relay that waits at the gate.
+func (s *sources) waitToDo() []monitor.ToDo {
+	why := s.tables.Settings.Waiting()
+	if why == nil || why.Quiet {
 		return nil
 	}
-
-	_, remedy := state.For(&s.outbox).AdviseStandby(d)
-	return []monitor.ToDo{{Text: "This standby has other settings than the leader: " + d.String(), Command: remedy}}
+	return []monitor.ToDo{{Text: "This relay waits, because " + why.Reason, Command: why.Remedy}}
 }

@@ -48,26 +48,27 @@ func (f *fitness) sessionEnded(err error) {
 
 // monitorFitness verifies the relay while it is a standby or paused, until ctx is cancelled.
 func (s *sources) monitorFitness(ctx context.Context) {
+	var settingsDue time.Time
 	for due := time.Now(); ctx.Err() == nil; _ = timing.Sleep(ctx, fitnessInterval) {
 		due = s.checkFitness(ctx, due)
 		s.checkResume(ctx)
-		s.storeRouting(ctx)
+		settingsDue = s.checkSettings(ctx, settingsDue)
 	}
 }
 
 // checkFitness verifies a standby if that is due, and returns when it is due next.
 func (s *sources) checkFitness(ctx context.Context, due time.Time) time.Time {
 	switch {
+	case s.tables.Settings.Waiting() != nil: // checkSettings takes over
+		return time.Now()
 	case s.view().Standby:
 		s.fitness.disconnected.Store(false)
-		if !time.Now().Before(due) && (s.host.reverifies || s.fitness.err() != nil || s.needsComparison()) {
+		if !time.Now().Before(due) && (s.host.reverifies || s.fitness.err() != nil) {
 			return time.Now().Add(s.host.interval(s.updateFitness(ctx), true))
 		}
 	case s.Ready() == nil: // a session that publishes has passed the same checks
 		s.fitness.disconnected.Store(false)
 		s.fitness.problem.Store(nil)
-		s.standby.observe(nil)
-		s.standby.incomplete = true
 		return time.Now().Add(verifyInterval)
 	}
 	return due
@@ -76,12 +77,6 @@ func (s *sources) checkFitness(ctx context.Context, due time.Time) time.Time {
 // updateFitness verifies the standby and returns the delay before the next verification.
 func (s *sources) updateFitness(ctx context.Context) time.Duration {
 	previous := s.fitness.err()
-	s.standby.unconfirmed = false // verify may not get as far as the comparison
-	s.standby.incomplete = false
-	if s.standby.last.Has(state.ClusterVariable) {
-		s.producer.Probe(ctx) // an idle client has not noticed if the cluster was replaced
-	}
-
 	err := s.verify(ctx, previous != nil)
 	switch {
 	case err == nil:
@@ -89,10 +84,9 @@ func (s *sources) updateFitness(ctx context.Context) time.Duration {
 		if previous != nil && previous != errUnverified {
 			s.log.Info("this standby can take over again")
 		}
-		if s.standby.unconfirmed {
-			return reverifyDelay
-		}
 		return verifyInterval
+	case errors.As(err, new(*admission.WaitError)): // the gate reports it
+		return 0
 	case ctx.Err() != nil, previous == nil && postgres.IsTimeout(err), previous == errUnverified && postgres.IsLockTimeout(err):
 		// a locked table delays the leader too
 		return reverifyDelay
@@ -133,6 +127,9 @@ func (s *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (
 	}
 
 	admission.WarnOfUnknownColumns(&s.outbox, info, s.log)
+	if err := s.checkGate(ctx, conn, info); err != nil {
+		return info, err
+	}
 	if err := s.verifyState(ctx, conn); err != nil {
 		return info, err
 	}
@@ -189,11 +186,9 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 		return nil
 	}
 
-	last, _, err := stored.CheckSettings(ctx, conn, info, s.wal != nil)
-	if err != nil {
+	if _, _, err := stored.CheckSettings(ctx, conn, info, s.wal != nil); err != nil {
 		return err
 	}
-	s.compareWithLeader(ctx, conn, info, last)
 	if s.wal == nil {
 		return nil
 	}

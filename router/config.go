@@ -51,6 +51,9 @@ func (c *Config) topic() string {
 	return cmp.Or(c.Topic, identity.DefaultTopic(identity.Format(c.Format)))
 }
 
+// ServiceOf returns ROUTER_SERVICE, or its default for a database.
+func (c *Config) ServiceOf(database string) string { return cmp.Or(c.Service, kebab(database)) }
+
 // Validate returns all configuration errors, each starting with the name of its variable. Errors
 // that depend on the database name are reported by New.
 func (c *Config) Validate() []error {

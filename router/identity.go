@@ -22,7 +22,7 @@ func NewForTable(cfg Config, database string, table outbox.Table) (*Router, erro
 		return r, nil
 	}
 
-	origin := cmp.Or(cfg.Source, cmp.Or(cfg.Service, kebab(database))+"/"+database)
+	origin := cmp.Or(cfg.Source, cfg.ServiceOf(database)+"/"+database)
 	// Escape '#', because it separates the source from the event id in a deduplication key.
 	r.source = []byte(strings.ReplaceAll(escapeURI(origin+"/"+table.String()), "#", "%23"))
 	return r, nil

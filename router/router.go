@@ -5,7 +5,6 @@
 package router
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -72,7 +71,7 @@ func New(cfg Config, database string) (*Router, error) {
 		return nil, err
 	}
 
-	service := cmp.Or(cfg.Service, kebab(database))
+	service := cfg.ServiceOf(database)
 	if err := tmpl.setService(service); err != nil {
 		if cfg.Service == "" {
 			err = fmt.Errorf("ROUTER_SERVICE is empty, and the name of database %q cannot be used instead: %w", database, err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"walrelay/cmd/walrelay/internal/accept"
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/compare"
@@ -109,7 +110,7 @@ Exit codes:
 		migrate.Command(), doctor.Command(), run.Command(release), status.Command(release), deadletters.Command(), config.Command())
 	addSection(root, "Evaluating and migrating", demo.Command(release), compare.Command(), inspect.Command(), importer.Command())
 	addSection(root, "Maintenance and recovery", audit.Command(), replay.Command(), pause.Command(), pause.ResumeCommand(), slots.Command(), reshard.Command(),
-		ignored.ReleaseCommand())
+		accept.Command(), ignored.ReleaseCommand())
 	root.AddCommand(compare.TracedCommand(release), loglevel.Command(), healthcheck.Command(), versioncmd.Command(release))
 	root.CompletionOptions.HiddenDefaultCmd = true
 

@@ -136,7 +136,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'No relay publishes the outbox{{ with $labels.job }} of {{ . }}{{ end }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }}'
-          description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+          description: 'No relay is running, none can reach PostgreSQL, or all wait because of their settings. For the cause, run: walrelay status'
           runbook: docs/operate/runbook.md#outboxnobodyleads
 
       - alert: OutboxReplicaLost
@@ -159,7 +159,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The relays of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} have different Kafka clusters'
-          description: 'Events go to the cluster of whichever relay is the leader. For both cluster ids, run on the standby: walrelay status'
+          description: 'A relay waits because the leader has another cluster, so it cannot take over. For both cluster ids, run on that relay: walrelay status'
           runbook: docs/operate/runbook.md#outboxclustersdiffer
 
       - alert: OutboxTableDropped

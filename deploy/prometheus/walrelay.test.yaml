@@ -150,7 +150,7 @@ tests:
           - exp_labels: {job: shop, severity: critical}
             exp_annotations:
               summary: No relay publishes the outbox of shop
-              description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+              description: 'No relay is running, none can reach PostgreSQL, or all wait because of their settings. For the cause, run: walrelay status'
               runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: no relay runs at all
@@ -164,7 +164,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: No relay publishes the outbox
-              description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+              description: 'No relay is running, none can reach PostgreSQL, or all wait because of their settings. For the cause, run: walrelay status'
               runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: the relays of one of two tables have disappeared
@@ -179,7 +179,7 @@ tests:
           - exp_labels: {job: shop, severity: critical}
             exp_annotations:
               summary: No relay publishes the outbox of shop
-              description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+              description: 'No relay is running, none can reach PostgreSQL, or all wait because of their settings. For the cause, run: walrelay status'
               runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: a WAL gap alerts from the first scrape and expires
@@ -241,7 +241,7 @@ tests:
           - exp_labels: {job: shop, pipeline: billing, severity: critical}
             exp_annotations:
               summary: No relay publishes the outbox of shop/billing
-              description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+              description: 'No relay is running, none can reach PostgreSQL, or all wait because of their settings. For the cause, run: walrelay status'
               runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: a shard without a leader alerts, but a dropped tenant or a removed shard does not
@@ -260,12 +260,12 @@ tests:
           - exp_labels: {job: shop, shard: '2', severity: critical}
             exp_annotations:
               summary: No relay publishes the outbox of shop shard 2
-              description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+              description: 'No relay is running, none can reach PostgreSQL, or all wait because of their settings. For the cause, run: walrelay status'
               runbook: docs/operate/runbook.md#outboxnobodyleads
           - exp_labels: {job: down, severity: critical}
             exp_annotations:
               summary: No relay publishes the outbox of down
-              description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+              description: 'No relay is running, none can reach PostgreSQL, or all wait because of their settings. For the cause, run: walrelay status'
               runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: a lasting partition outage alerts, but a broker restart does not
@@ -386,7 +386,7 @@ tests:
           - exp_labels: {job: shop, severity: critical}
             exp_annotations:
               summary: The relays of shop have different Kafka clusters
-              description: 'Events go to the cluster of whichever relay is the leader. For both cluster ids, run on the standby: walrelay status'
+              description: 'A relay waits because the leader has another cluster, so it cannot take over. For both cluster ids, run on that relay: walrelay status'
               runbook: docs/operate/runbook.md#outboxclustersdiffer
       - {eval_time: 15m, alertname: OutboxClustersDiffer}
 

@@ -73,3 +73,17 @@ func ReadHolders(ctx context.Context, conn *pgx.Conn, tableOID uint32) (Holders,
 
 	return h, nil
 }
+
+// Describe returns the database session of a leader of the table or of one of its shards, or "" if there is none.
+func Describe(ctx context.Context, conn *pgx.Conn, tableOID uint32) (session string, err error) {
+	err = postgres.Query(ctx, conn, `/* walrelay:leader-session */
+SELECT coalesce(min('PostgreSQL pid ' || l.pid || coalesce(', role ' || a.usename, '') || coalesce(', from ' || host(a.client_addr), '')), '')
+FROM pg_locks l LEFT JOIN pg_stat_activity a USING (pid)
+WHERE l.database = (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid
+  AND l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted AND l.mode = 'ExclusiveLock'
+  AND (l.classid::bigint << 32 | l.objid::bigint) >> 16 = $1`, key(tableOID)>>16).Scan(&session)
+	if err != nil {
+		return "", fmt.Errorf("check for active relays: %w", err)
+	}
+	return session, nil
+}

@@ -27,9 +27,9 @@ type Settings struct {
 	Outbox            outbox.Config
 	AfterPublish      checkpoint.AfterPublish
 	KeepDeadLetters   bool
-	PublishExisting   bool // RELAY_EXISTING_ROWS=publish
 	Router            router.Config
 	Partitioner       string
+	Choices           table.Choices // without the service
 
 	RowLimit int  // bytes; also limits a value that the router expands. 0 is no limit.
 	Encoded  bool // a value may be sent as Avro or Protobuf, which can be far smaller than its JSON
@@ -94,6 +94,8 @@ func Routed(s Settings) (*table.Outbox, *router.Router, error) {
 	o.Service = r.Service()
 	o.ServiceSet = s.Router.Service != ""
 	o.Routing = s.routing()
+	o.Choices = s.Choices
+	o.Choices.Service = s.Router.ServiceOf(o.DatabaseName())
 	return o, r, nil
 }
 
@@ -144,7 +146,6 @@ func (s Settings) complete(o table.Outbox) *table.Outbox {
 	o.ReadOnly = s.readOnly
 	o.Program = s.Program
 	o.KeepsDeadLetters = s.KeepDeadLetters
-	o.PublishesExisting = s.PublishExisting
 	o.HadRelay = state.HadRelay
 	o.DroppedMark = state.DroppedMark
 	return &o

@@ -16,9 +16,12 @@ import (
 const ClusterVariable = "KAFKA_BROKERS"
 
 // Difference is a variable whose effective value is not the one that a leader has stored.
-type Difference struct{ Variable, Own, Stored string }
+type Difference struct {
+	Variable, Own, Stored string
+	Text, Fix             string // optional; they replace the usual description and correction
+}
 
-// Differences is the result of Compare.
+// Differences is the result of Compare or Decide.
 type Differences []Difference
 
 // Compare returns the settings in which this outbox, with the given cluster id, differs from a leader's. A value that is
@@ -26,7 +29,7 @@ type Differences []Difference
 func (t Table) Compare(last Settings, info table.Info, cluster string) (d Differences) {
 	compare := func(variable, own, stored string) {
 		if own != stored {
-			d = append(d, Difference{variable, own, stored})
+			d = append(d, Difference{Variable: variable, Own: own, Stored: stored})
 		}
 	}
 	compareKnown := func(variable, own, stored string) {
@@ -42,8 +45,8 @@ func (t Table) Compare(last Settings, info table.Info, cluster string) (d Differ
 
 	own, stored := t.outbox.Routing, last.Routing
 	compareKnown(ClusterVariable, cluster, stored.Cluster)
-	if strings.ReplaceAll(own.Topic, "{service}", t.outbox.Service) != strings.ReplaceAll(stored.Topic, "{service}", last.Service) {
-		compareKnown("ROUTER_SERVICE", t.outbox.Service, last.Service)
+	if template(own, t.outbox.Service) != template(stored, last.Service) {
+		compareKnown(ServiceVariable, t.outbox.Service, last.Service)
 		compareKnown("ROUTER_TOPIC", own.Topic, stored.Topic)
 	}
 
@@ -77,13 +80,27 @@ func hasColumn(info table.Info, name string) bool {
 
 // Has reports whether the variable differs.
 func (d Differences) Has(variable string) bool {
-	return slices.ContainsFunc(d, func(one Difference) bool { return one.Variable == variable })
+	_, found := d.find(variable)
+	return found
+}
+
+func (d Differences) find(variable string) (Difference, bool) {
+	i := slices.IndexFunc(d, func(one Difference) bool { return one.Variable == variable })
+	if i < 0 {
+		return Difference{}, false
+	}
+	return d[i], true
 }
 
 // String names each variable with its own value, and then with the stored one.
 func (d Differences) String() string {
 	var parts []string
 	for _, one := range d {
+		if one.Text != "" {
+			parts = append(parts, one.Text)
+			continue
+		}
+
 		name := one.Variable
 		if name == ClusterVariable {
 			name = "the cluster id of " + name
@@ -93,18 +110,24 @@ func (d Differences) String() string {
 	return strings.Join(parts, "; ")
 }
 
-// AdviseStandby explains the differences from a leader that is running.
-func (t Table) AdviseStandby(d Differences) (warning, remedy string) {
-	warning = fmt.Sprintf("the leader of table %s has other settings, and all events follow those of whichever relay is the leader: here, %s", t.outbox.Table, d)
-	switch {
-	case d.Has(ClusterVariable):
-		remedy = "stop the relay that belongs to another environment, or correct its DATABASE_URL or KAFKA_BROKERS; " +
-			"to change clusters, follow docs/deploy/kafka.md#moving-to-another-cluster"
-	case d.Has("ROUTER_SERVICE"):
-		remedy = fmt.Sprintf("give each service its own table, with OUTBOX_TABLE and %s; if both are one service, give them the same settings, "+
-			"unless you are changing those", t.outbox.Command("migrate up"))
-	default:
-		remedy = "give all relays of the table the same settings, unless you are changing those"
+// Correction says how to remove the differences that Decide has found.
+func (d Differences) Correction() string {
+	var parts []string
+	for _, one := range d {
+		switch {
+		case one.Fix != "":
+			parts = append(parts, one.Fix)
+		case one.Variable == ClusterVariable:
+			parts = append(parts, "correct KAFKA_BROKERS or DATABASE_URL")
+		case one.Variable == DatabaseVariable:
+			parts = append(parts, "give a copy its own KAFKA_BROKERS or topics")
+		case one.Variable == ServiceVariable:
+			parts = append(parts, "set ROUTER_SERVICE="+plain.Quote(one.Stored)+", or give each service its own OUTBOX_TABLE")
+		case one.Own == "":
+			parts = append(parts, "set "+one.Variable+" again")
+		default:
+			parts = append(parts, "unset "+one.Variable)
+		}
 	}
-	return warning, remedy
+	return strings.Join(parts, ", and ")
 }

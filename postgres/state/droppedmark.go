@@ -18,7 +18,7 @@ func DroppedMark(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info tabl
 		return ""
 	}
 
-	all, _ := For(o).ReadAllSettings(ctx, conn, info) // empty after an error
+	all, _ := For(o).ReadRecords(ctx, conn, info) // empty after an error
 	for _, last := range all {
 		if last.AfterPublish != string(checkpoint.Mark) {
 			continue

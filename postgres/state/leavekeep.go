@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
@@ -63,29 +62,18 @@ func (t Table) CheckSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 
 // QueueCheckSettings is CheckSettings in a batch.
 func (t Table) QueueCheckSettings(ctx context.Context, b *postgres.Batch, info table.Info, streams bool) func() (Settings, bool, error) {
-	read := t.queueSettings(ctx, b, info)
+	read := t.QueueRecord(ctx, b, info)
 	return func() (Settings, bool, error) { return t.checkSettings(ctx, b.Conn, info, streams, read) }
 }
 
 func (t Table) checkSettings(ctx context.Context, conn *pgx.Conn, info table.Info, streams bool,
-	read func() (Settings, error)) (last Settings, leavesKeep bool, err error) {
-	last, err = read()
-	if postgres.IsUnreadable(err) || postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) { // invalid JSON, which the next leader replaces
-		return Settings{}, false, nil
-	}
+	read func() (Record, error)) (last Settings, leavesKeep bool, err error) {
+	record, err := read()
 	if err != nil {
 		return last, false, err
 	}
 
-	if err := last.checkNaming(t.outbox); err != nil {
-		return last, false, err
-	}
-	if last.Pending != last.MarkColumn { // the condition came from OUTBOX_PENDING
-		if err := t.outbox.CheckLostCondition(ctx, conn, info, last.Pending); err != nil {
-			return last, false, err
-		}
-	}
-
+	last = record.Settings
 	switch {
 	case t.outbox.AfterPublish == checkpoint.Keep:
 		return last, false, t.checkCanPoll(ctx, conn, info, last)

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -24,32 +23,38 @@ func (n Naming) NextNaming(o *table.Outbox) Naming {
 	return next
 }
 
-// CheckNaming is for a command that reads or writes the topics of the outbox. It returns the *postgres.FatalError with
-// which a relay of any shard would refuse another name of the database, or nil if the role cannot read the state.
+// CheckNaming is for a command that reads or writes the topics of the outbox. It returns a *postgres.FatalError if another
+// name of the database renames them, or nil if the role cannot read the state.
 func (t Table) CheckNaming(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	if t.outbox.ServiceSet || t.outbox.Service == "" {
 		return nil
 	}
 
-	all, err := t.ReadAllSettings(ctx, conn, info)
+	all, err := t.ReadRecords(ctx, conn, info)
 	for _, last := range all {
-		err = cmp.Or(err, last.checkNaming(t.outbox))
+		if d := last.renamedDatabase(t.outbox); len(d) > 0 && last.Service != "" {
+			return &postgres.FatalError{Reason: d.String(), Remedy: d.Correction()}
+		}
 	}
 	return err
 }
 
-// checkNaming returns a *postgres.FatalError if another name of the database would rename the topics. Consumers would
-// then wait on the old topics, and nothing would report an error.
-func (n Naming) checkNaming(o *table.Outbox) error {
+// renamedDatabase reports another name of the database, unless ROUTER_SERVICE is set or the topics are known to keep their service.
+func (n Naming) renamedDatabase(o *table.Outbox) Differences {
 	now := namingOf(o)
-	if o.ServiceSet || now.Database == n.Database || now.Service == "" || n.Service == "" || now.Service == n.Service {
+	if o.ServiceSet || n.Database == "" || now.Database == n.Database || now.Service != "" && now.Service == n.Service {
 		return nil
 	}
 
-	return &postgres.FatalError{
-		Reason: fmt.Sprintf("table %s was published from database %q, and is now in %q: without ROUTER_SERVICE, that would rename its topics",
-			o.Table, n.Database, now.Database),
-		Remedy: fmt.Sprintf("set ROUTER_SERVICE=%s to continue the existing topics, or ROUTER_SERVICE=%s if this is a copy that needs its own",
-			n.Service, now.Service),
+	d := Difference{
+		Variable: ServiceVariable,
+		Text:     fmt.Sprintf("table %s was published from database %q, and is now in %q", o.Table, n.Database, now.Database),
+		Fix:      "correct DATABASE_URL, or set ROUTER_SERVICE",
 	}
+	if now.Service != "" && n.Service != "" {
+		d.Text += ": without ROUTER_SERVICE, that would rename its topics"
+		d.Fix = fmt.Sprintf("set ROUTER_SERVICE=%s to continue the existing topics, or ROUTER_SERVICE=%s if this is a copy that needs its own",
+			n.Service, now.Service)
+	}
+	return Differences{d}
 }

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
@@ -10,13 +9,13 @@ import (
 	"walrelay/postgres/table"
 )
 
-func TestCheckNaming(t *testing.T) {
+func TestRenamedDatabase(t *testing.T) {
 	shop := Naming{"shop", "shop"}
 	restored := Naming{"shop_restored", "shop-restored"}
 	for name, c := range map[string]struct {
 		last, now Naming
 		set       bool
-		choices   []string
+		choices   []string // not nil if the relay waits
 	}{
 		"same database":                   {last: shop, now: shop},
 		"another database":                {last: shop, now: restored, choices: []string{"shop", "shop-restored"}},
@@ -25,20 +24,20 @@ func TestCheckNaming(t *testing.T) {
 		"new name chosen":                 {last: shop, now: restored, set: true},
 		"setting removed, same database":  {last: Naming{"shop", "orders"}, now: shop},
 		"name that yields the same topic": {last: shop, now: Naming{"Shop", "shop"}},
-		"topics without the service":      {last: shop, now: Naming{Database: "shop_restored"}},
-		"earlier topics without it":       {last: Naming{Database: "shop"}, now: restored},
+		"topics without the service":      {last: shop, now: Naming{Database: "shop_restored"}, choices: []string{}},
+		"earlier topics without it":       {last: Naming{Database: "shop"}, now: restored, choices: []string{}},
 		"earlier release":                 {now: restored},
 	} {
 		o := &table.Outbox{Database: new(pgx.ConnConfig), Service: c.now.Service, ServiceSet: c.set}
 		o.Database.Database = c.now.Database
-		err := c.last.checkNaming(o)
-		if (err != nil) != (c.choices != nil) {
-			t.Errorf("%s: got %v", name, err)
+		d := c.last.renamedDatabase(o)
+		if (d != nil) != (c.choices != nil) {
+			t.Errorf("%s: got %v", name, d)
 		}
 
 		for _, choice := range c.choices {
-			if !strings.Contains(fmt.Sprint(err), "ROUTER_SERVICE="+choice+" ") {
-				t.Errorf("%s: %v does not offer %s", name, err, choice)
+			if !strings.Contains(d.Correction(), "ROUTER_SERVICE="+choice+" ") {
+				t.Errorf("%s: %v does not offer %s", name, d.Correction(), choice)
 			}
 		}
 	}
@@ -64,8 +63,8 @@ func TestNextNaming(t *testing.T) {
 		got := c.last.NextNaming(o)
 		o.Service = restored.Service
 		o.ServiceSet = false
-		if err := got.checkNaming(o); got != c.want || (err != nil) != c.refusesOthers {
-			t.Errorf("%s: got %v, want %v; another relay gets %v", name, got, c.want, err)
+		if d := got.renamedDatabase(o); got != c.want || (d != nil) != c.refusesOthers {
+			t.Errorf("%s: got %v, want %v; another relay gets %v", name, got, c.want, d)
 		}
 	}
 }

@@ -289,12 +289,46 @@ type Settings struct {
 	Selection
 
 	Routing table.Routing `json:"routing,omitzero"` // zero if the last leader has not stored it; see routingOwner
+	Origin  Origin        `json:"origin,omitzero"`  // likewise
+	Changes Changes       `json:"changes,omitzero"`
+}
+
+// Origin records where the last leader ran, and which variables it had. Lists are sorted and comma-separated. It must hold
+// no secret. Releases up to 6a666abb ignore it, and store none.
+type Origin struct {
+	Variables    string `json:"variables"` // the names of table.Choices.Custom
+	Service      string `json:"service"`   // table.Choices.Service
+	ServiceSet   bool   `json:"service_set"`
+	TopicColumns string `json:"topic_columns"`
+	Brokers      string `json:"brokers"`
+
+	Hosts    string `json:"hosts"` // of DATABASE_URL, without ports
+	Database string `json:"database"`
+	Table    string `json:"table"`
+	Instance string `json:"instance"` // the server's start time and the database's OID
+}
+
+// Changes records the deliberate changes of the settings, by the server's clock. Releases up to 6a666abb ignore it, and store none.
+type Changes struct {
+	Topics    time.Time `json:"topics,omitzero"`     // when a leader last began with other topics or another format
+	Accepted  time.Time `json:"accepted,omitzero"`   // when walrelay accept last stored settings
+	Announced bool      `json:"announced,omitempty"` // walrelay accept has set Topics, and the next leader sets it again
+}
+
+// Record is the Settings with what was true when they were read.
+type Record struct {
+	Settings
+	Leader string    `json:"leader"` // the host and process id of the last leader, if they are known
+	Moved  bool      `json:"moved"`  // they were stored for another table or in another cluster
+	Now    time.Time `json:"now"`    // on the server, if settings are stored
 }
 
 // routingOwner is stored with the Settings. Releases up to 83c59149 leave a Routing in place although it is not theirs,
 // and replace only the name of the last leader. Later ones write that name twice, so a Routing counts if both are equal.
+// Releases up to 6a666abb do the same to an Origin and a Record.Leader, so those have a third copy of the name.
 type routingOwner struct {
-	Owner Process `json:"routing_of,omitempty"`
+	Owner       Process `json:"routing_of,omitempty"`
+	OriginOwner Process `json:"origin_of,omitempty"`
 }
 
 // Selection records which rows the last leader took for pending, and where it marked them. It is zero with keep.

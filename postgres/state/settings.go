@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
@@ -21,25 +22,38 @@ func (s Settings) String() string {
 
 // ReadSettings returns the settings of the shard's last leader, or zero if none are stored.
 func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn, info table.Info) (s Settings, err error) {
-	return t.queueSettings(ctx, postgres.NewBatch(conn), info)()
+	r, err := t.queueRecord(ctx, postgres.NewBatch(conn), info)()
+	return r.Settings, err
 }
 
-// ReadAllSettings returns the settings of each shard's last leader, in the order of shard.All. They are zero if the
-// role cannot read them, or if they are invalid JSON, which a relay ignores too.
-func (t Table) ReadAllSettings(ctx context.Context, conn *pgx.Conn, info table.Info) (all []Settings, err error) {
+// ReadRecords returns the result of QueueRecord for each shard, in the order of shard.All.
+func (t Table) ReadRecords(ctx context.Context, conn *pgx.Conn, info table.Info) (all []Record, err error) {
 	sharding, err := t.ReadSharding(ctx, conn, info)
 	if err != nil {
 		return nil, err
 	}
 
 	for _, id := range shard.All(sharding.Count) {
-		last, err := t.Shard(id).ReadSettings(ctx, conn, info)
-		if err != nil && !postgres.IsUnreadable(err) && !postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) {
+		last, err := t.Shard(id).QueueRecord(ctx, postgres.NewBatch(conn), info)()
+		if err != nil {
 			return nil, err
 		}
 		all = append(all, last)
 	}
 	return all, nil
+}
+
+// QueueRecord reads the settings of the shard's last leader. They are zero if the role cannot read them, or if they are
+// invalid JSON, which the next leader replaces.
+func (t Table) QueueRecord(ctx context.Context, b *postgres.Batch, info table.Info) func() (Record, error) {
+	read := t.queueRecord(ctx, b, info)
+	return func() (Record, error) {
+		r, err := read()
+		if postgres.IsUnreadable(err) || postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) {
+			return Record{}, nil
+		}
+		return r, err
+	}
 }
 
 // fromSettingsSQL returns the clauses that select the entry with the settings as s. name is SQL for the outbox's name.
@@ -50,27 +64,33 @@ WHERE s.shard = %[2]d AND (s.outbox = %[3]s OR s.table_oid = %[4]d AND s.system_
 ORDER BY s.outbox <> %[3]s, s.updated_at DESC LIMIT 1`, t.SQLName(), settingsRow, name, info.TableOID, t.sameShardSQL())
 }
 
-// queueSettings is ReadSettings in a batch.
-func (t Table) queueSettings(ctx context.Context, b *postgres.Batch, info table.Info) func() (Settings, error) {
-	rows := b.Query(ctx, "/* walrelay:settings-read */ SELECT coalesce(s.snapshot, '{}')::json "+t.fromSettingsSQL("$1", info), t.Name())
-	return func() (Settings, error) {
+func (t Table) queueRecord(ctx context.Context, b *postgres.Batch, info table.Info) func() (Record, error) {
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:settings-read */ SELECT (coalesce(s.snapshot, '{}')::jsonb
+  || jsonb_build_object('moved', s.table_oid <> %d OR s.system_id <> c.system_identifier, 'now', now()))::json %s`,
+		info.TableOID, t.fromSettingsSQL("$1", info)), t.Name())
+	return func() (Record, error) {
 		var entry struct {
-			Settings
+			Record
 			LastLeader
 			routingOwner
 		}
 		if err := rows.Scan(&entry); err != nil && !errors.Is(err, pgx.ErrNoRows) {
-			return Settings{}, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
+			return Record{}, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
 		}
 
 		if entry.Owner != entry.Process {
 			entry.Routing = table.Routing{}
 		}
-		return entry.Settings, nil
+		if entry.OriginOwner != entry.Process {
+			entry.Origin = Origin{}
+			entry.Leader = ""
+		}
+		entry.Now = entry.Now.UTC()
+		return entry.Record, nil
 	}
 }
 
-// Matches reports whether the settings are equal, apart from their Naming, Marking, Selection and Routing.
+// Matches reports whether the settings have the same Delivery and AfterPublish.
 func (s Settings) Matches(other Settings) bool {
 	return s.Delivery == other.Delivery && s.AfterPublish == other.AfterPublish
 }
@@ -103,21 +123,25 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 	return nil
 }
 
-// AmendSettings replaces the Naming, the Selection and the Routing of the stored settings. Unlike WriteSettings, it
+// AmendSettings replaces the fields of the stored settings that Succeed sets. Unlike WriteSettings, it
 // preserves the LastLeader. If they are still stored under the old name of a renamed table, it amends a copy.
 func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, info table.Info, s Settings) error {
 	text, err := json.Marshal(struct {
 		Naming
 		Selection
 		Routing table.Routing `json:"routing"`
-	}{s.Naming, s.Selection, s.Routing})
+		Origin  Origin        `json:"origin"`
+		Changes Changes       `json:"changes"`
+	}{s.Naming, s.Selection, s.Routing, s.Origin, s.Changes})
 	if err != nil {
 		return err
 	}
 
 	name := postgres.Literal(t.Name())
 	amended := fmt.Sprintf(`(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' || %s::jsonb
-  || jsonb_build_object('routing_of', s.snapshot::jsonb -> 'poller'))::text`, postgres.Literal(string(text)))
+  || jsonb_build_object('routing_of', s.snapshot::jsonb -> 'poller', 'origin_of', s.snapshot::jsonb -> 'poller',
+       'leader', CASE WHEN s.snapshot::jsonb -> 'origin_of' = s.snapshot::jsonb -> 'poller' THEN s.snapshot::jsonb -> 'leader' END))::text`,
+		postgres.Literal(string(text)))
 	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot)
 SELECT %[2]s, s.shard, s.table_oid, s.system_id, %[3]s FROM (SELECT s.* %[4]s) s%[5]s
@@ -130,16 +154,12 @@ ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = %[3]s, updated_at = now()`,
 	return nil
 }
 
-// StoreRouting replaces the stored Routing if the process is the last leader, so conn need not hold the advisory lock.
-func (t Table) StoreRouting(ctx context.Context, conn *pgx.Conn, r table.Routing, process Process) (stored bool, err error) {
-	text, err := json.Marshal(r)
-	if err != nil {
-		return false, err
-	}
-
+// ReplaceCluster stores a cluster id if the stored one is still before, so conn need not hold the advisory lock.
+func (t Table) ReplaceCluster(ctx context.Context, conn *pgx.Conn, before, now string) (stored bool, err error) {
 	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:routing-write */
-UPDATE %s SET snapshot = jsonb_set(snapshot::jsonb, '{routing}', %s)::text WHERE outbox = %s AND shard = %d AND snapshot::jsonb ->> 'poller' = %s%s`,
-		t.SQLName(), postgres.Literal(string(text)), postgres.Literal(t.Name()), settingsRow, postgres.Literal(string(process)), t.outbox.GuardSQL("AND")))
+UPDATE %s SET snapshot = jsonb_set(snapshot::jsonb, '{routing,cluster}', to_jsonb(%s::text))::text
+WHERE outbox = %s AND shard = %d AND coalesce(snapshot::jsonb #>> '{routing,cluster}', '') = %s%s`,
+		t.SQLName(), postgres.Literal(now), postgres.Literal(t.Name()), settingsRow, postgres.Literal(before), t.outbox.GuardSQL("AND")))
 	if err != nil {
 		return false, fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
 	}
@@ -173,10 +193,16 @@ func (t Table) ReplaceLastLeader(ctx context.Context, conn *pgx.Conn, tableOID u
 		next.Process = ""
 	}
 
+	var leader string
+	if host, err := os.Hostname(); err == nil && next.Process != "" {
+		leader = fmt.Sprintf("process %d on host %s", os.Getpid(), host)
+	}
+
 	text, err := json.Marshal(struct {
 		LastLeader
 		routingOwner
-	}{next, routingOwner{next.Process}})
+		Leader string `json:"leader,omitempty"`
+	}{next, routingOwner{next.Process, next.Process}, leader})
 	if err != nil {
 		return err
 	}

@@ -6,12 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/plain"
-	"walrelay/internal/rowstatus"
 	"walrelay/postgres"
 )
 
@@ -104,52 +102,6 @@ func (o *Outbox) ignoredMarksError(info Info, column string) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("a relay has marked rows of table %s as published in column %q, but with %s they are pending, and would be published again",
 			o.Table, column, setting),
-		Remedy: remedy,
-	}
-}
-
-// CheckLostCondition returns a *postgres.FatalError if OUTBOX_PENDING is unset, and rows are pending only because
-// its previous value no longer applies. Another publisher has usually sent those, or the application has withdrawn them.
-func (o *Outbox) CheckLostCondition(ctx context.Context, conn *pgx.Conn, info Info, previous string) error {
-	if o.Pending != "" || o.PublishesExisting || o.AfterPublish == checkpoint.Keep {
-		return nil
-	}
-
-	previous = rowstatus.Respell(previous)
-	earlier := Outbox{Table: o.Table, Columns: o.Columns, Pending: previous, ReadOnly: true}
-	then := info
-	then.Model = Model{}
-	if problems, err := earlier.readModel(ctx, conn, &then); err != nil || len(problems) > 0 { // a column or a value may be gone
-		return err
-	}
-
-	var found bool
-	excluded := fmt.Sprintf("(%s) IS NOT TRUE", then.Model.PendingSQL(""))
-	err := postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:lost-condition */ SELECT EXISTS (SELECT FROM %s WHERE %s AND %s)",
-		o.Table.SQL(), o.PendingSQL(info), excluded)).Scan(&found)
-	if postgres.HasCode(err, pgerrcode.QueryCanceled) { // in a large table, it could time out at every start
-		if o.SkippedCheck != nil && ctx.Err() == nil {
-			o.SkippedCheck("the search for rows that are pending only because OUTBOX_PENDING is unset has timed out, so any such row will be published",
-				"unless that is intended, set OUTBOX_PENDING="+plain.Quote(previous)+" again")
-		}
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("look for rows that are pending because OUTBOX_PENDING is unset: %w", err)
-	}
-	if !found {
-		return nil
-	}
-
-	remedy := "set OUTBOX_PENDING=" + plain.Quote(previous) + " again, or RELAY_EXISTING_ROWS=publish to publish those rows"
-	if info.HasPublishedAt {
-		remedy += "; or, to skip them, run" + postgres.ShowSQL("UPDATE %s SET %s = now() WHERE %s AND %s",
-			o.Table.SQL(), postgres.Ident(o.Columns.PublishedAt), o.PendingSQL(info), excluded)
-	}
-
-	return &postgres.FatalError{
-		Reason: fmt.Sprintf("OUTBOX_PENDING is unset, so rows of table %s are pending that the last relay left alone with OUTBOX_PENDING=%s, "+
-			"and they would be published", o.Table, plain.Quote(previous)),
 		Remedy: remedy,
 	}
 }

@@ -35,13 +35,13 @@ type Outbox struct {
 
 	Names StreamNames // resolved by Describe; the publication's row filter applies in every mode
 
-	MessagePrefix     string // REPLICATION_MESSAGE_PREFIX
-	KeepsDeadLetters  bool   // RELAY_KEEP_DEAD_LETTERS
-	PublishesExisting bool   // RELAY_EXISTING_ROWS=publish
+	MessagePrefix    string // REPLICATION_MESSAGE_PREFIX
+	KeepsDeadLetters bool   // RELAY_KEEP_DEAD_LETTERS
 
 	Service    string  // {service} in topic names; empty if they do not contain it
 	ServiceSet bool    // Service is ROUTER_SERVICE, and not derived from DatabaseName
 	Routing    Routing // without the cluster
+	Choices    Choices
 
 	Shard               shard.ID // restricts the rows, the state and the advisory lock
 	IgnoresPartitionKey bool     // the record format takes the key from the aggregate id only
@@ -54,9 +54,6 @@ type Outbox struct {
 
 	// DroppedMark is state.DroppedMark, or nil.
 	DroppedMark func(context.Context, *pgx.Conn, *Outbox, Info) string
-
-	// SkippedCheck reports a check that has timed out, and therefore refuses nothing. It may be nil.
-	SkippedCheck func(warning, remedy string)
 
 	Pending, Published string                    // OUTBOX_PENDING and OUTBOX_PUBLISHED
 	ExtraColumns       []string                  // columns that the router needs

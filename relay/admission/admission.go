@@ -8,7 +8,6 @@ import (
 
 	"walrelay/delivery"
 	"walrelay/postgres/slot"
-	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
@@ -21,6 +20,8 @@ type Options struct {
 	Streams     bool // RELAY_MODE is not polling
 	ExactlyOnce bool
 	Discovered  bool // the table is one of OUTBOX_TABLES
+	Partitioner Partitioner
+	Memory      *Memory
 	Relay       Relay
 	Log         *slog.Logger
 }
@@ -29,9 +30,10 @@ type Options struct {
 type Relay interface {
 	Polls() bool
 	PausedTopics() []string
-	// Routing returns what the relay stores as the leader, and Succeed reports what the last leader had stored.
-	Routing() table.Routing
-	Succeed(last state.Settings, info table.Info, stored table.Routing)
+	IsStandby() bool
+	// Cluster returns the id of the Kafka cluster, or "". Succeed reports the id that the last leader had stored, and the present one.
+	Cluster() string
+	Succeed(last, stored string)
 	// ShardCountChanged makes the relay forget what it has published.
 	ShardCountChanged()
 }

@@ -27,7 +27,8 @@ const gateInterval = 250 * time.Millisecond
 // waits without a lock, so that it does not delay the relays that may publish.
 type Gate struct {
 	Options
-	closed atomic.Pointer[ClosedError] // nil unless the relay waits
+	settings *SettingsGate
+	closed   atomic.Pointer[ClosedError] // nil unless the relay waits
 }
 
 // ClosedError is why the sharding record forbids a relay to publish.
@@ -73,6 +74,12 @@ func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.In
 			return delivery.Admission{}, err
 		}
 
+		if stored == (state.Settings{}) {
+			if err := g.checkFirstStart(ctx, b.Conn, info); err != nil {
+				return delivery.Admission{}, err
+			}
+		}
+
 		a := delivery.Admission{
 			StopAt:               layout.StopAt,
 			LeavingKeep:          leavesKeep,
@@ -82,13 +89,21 @@ func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.In
 	}
 }
 
+// checkFirstStart compares the partitioner, unless walrelay accept could not store its result for this relay.
+func (g *Gate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	if _, why, err := state.For(g.Outbox).CheckAccess(ctx, conn); err != nil || why != "" {
+		return err
+	}
+	return g.settings.checkFirstStart(ctx, conn, info)
+}
+
 // recordSettings stores the settings for the next leader and walrelay reshard. If PostgreSQL refuses the
 // statement, the session continues, unless RELAY_AFTER_PUBLISH has changed from or to keep, or an outdated Selection would remain.
 func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.Info, stored state.Settings, a delivery.Admission) error {
-	current := StoredSettings(g.ExactlyOnce, g.Outbox)
-	current.Naming = stored.NextNaming(g.Outbox)
-	current.Selection = state.SelectionOf(g.Outbox, info)
-	current.Routing = g.Relay.Routing()
+	own := StoredSettings(g.ExactlyOnce, g.Outbox)
+	current := g.settings.succeed(stored, info)
+	current.Delivery = own.Delivery
+	current.AfterPublish = own.AfterPublish
 	current = current.Succeeding(stored, a.LeavingKeep, time.Now().UTC())
 
 	var err error
@@ -100,11 +115,11 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 		err = state.For(g.Outbox).WriteSettings(ctx, conn, info, current)
 	}
 
-	routing := stored.Routing
+	cluster := stored.Routing.Cluster
 	if err == nil {
-		routing = current.Routing
+		cluster = current.Routing.Cluster
 	}
-	g.Relay.Succeed(stored, info, routing)
+	g.Relay.Succeed(stored.Routing.Cluster, cluster)
 
 	switch {
 	case postgres.IsPermissionDenied(err): // the session reports missing privileges
@@ -115,7 +130,9 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 	}
 
 	current.Routing = stored.Routing
-	if current == stored { // storeRouting tries again
+	current.Origin = stored.Origin
+	current.Changes = stored.Changes
+	if current == stored { // the next session tries again
 		return nil
 	}
 

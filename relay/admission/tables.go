@@ -25,8 +25,9 @@ import (
 // One session uses it at a time.
 type Tables struct {
 	Options
-	Gate    *Gate
-	dropped *prometheus.CounterVec
+	Gate     *Gate
+	Settings *SettingsGate
+	dropped  *prometheus.CounterVec
 
 	known        state.OwnTables // the tables that the last Ensure found or created
 	checked      bool            // there was a previous session
@@ -41,7 +42,8 @@ var ErrTableDropped = &delivery.RestartError{Reason: delivery.ReasonSchemaChange
 const excludeTables = "exclude the relay's tables from your schema migration tool"
 
 func NewTables(o Options, reg prometheus.Registerer) *Tables {
-	t := &Tables{Options: o, Gate: &Gate{Options: o}, dropped: prometheus.NewCounterVec(prometheus.CounterOpts{
+	settings := &SettingsGate{Options: o}
+	t := &Tables{Options: o, Gate: &Gate{Options: o, settings: settings}, Settings: settings, dropped: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "walrelay_tables_dropped_total", Help: "Times that one of the relay's own tables was dropped while the relay ran."}, []string{"table"})}
 	t.dropped.WithLabelValues("state")
 	t.dropped.WithLabelValues("dead_letter")
@@ -107,6 +109,7 @@ func (t *Tables) createMissing(ctx context.Context, conn *pgx.Conn, info table.I
 	sameColumns := info.QueueSameColumns(ctx, b)
 	inspect := t.queueInspect(ctx, b)
 	checkIdentity := t.queueCheckIdentity(ctx, b, info)
+	record := state.For(t.Outbox).QueueRecord(ctx, b, info)
 
 	if err := CheckColumns(sameColumns()); err != nil {
 		return err
@@ -120,6 +123,19 @@ func (t *Tables) createMissing(ctx context.Context, conn *pgx.Conn, info table.I
 	if err := t.checkSubscription(ctx, conn, found); err != nil {
 		return err
 	}
+
+	// The gate comes before any change. checkIdentity resets the state of a copied table.
+	var last state.Record
+	if found.State != 0 {
+		last, err = record()
+		if err != nil {
+			return err
+		}
+	}
+	if err := t.Settings.admit(last, info, found); err != nil {
+		return err
+	}
+
 	if err := checkIdentity(found); err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"walrelay/internal/panics"
 	"walrelay/polling/pool"
 	"walrelay/postgres"
+	"walrelay/relay/admission"
 )
 
 // Options mostly connect a relay to the runner of a process that has several. The zero value is a relay that runs on its own.
@@ -46,6 +47,9 @@ type Options struct {
 
 	// Verified means that the relay replaces one whose Verification had succeeded.
 	Verified bool
+
+	// Memory, if set, is shared with the earlier relays of this process for the same table or shard.
+	Memory *admission.Memory
 
 	MemoryShares int            // the number of relays among which RELAY_MEMORY_LIMIT is divided; 0 means 1
 	Trace        delivery.Trace // optional

@@ -245,6 +245,8 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 		}
 		settings.Naming = cmp.Or(settings.Naming, s.settings.Naming)
 		settings.Routing = cmp.Or(settings.Routing, s.settings.Routing)
+		settings.Origin = cmp.Or(settings.Origin, s.settings.Origin)
+		settings.Changes = settings.Changes.Latest(s.settings.Changes)
 		settings.Marking = settings.Latest(s.settings.Marking)
 	}
 

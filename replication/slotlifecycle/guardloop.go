@@ -167,3 +167,33 @@ func (ctl *Controller) recreateOutsideSession(ctx context.Context, sql *pgx.Conn
 	err = ctl.recreate(ctx, sql, repl, info, status)
 	return err == nil, err
 }
+
+// ReplaceLostSlot is for a relay that may not publish. If the WAL is the only copy of the events, and the slot is gone or invalidated,
+// it records the gap and creates a new one. It takes the advisory lock only for that, and does nothing if another relay holds it.
+func (ctl *Controller) ReplaceLostSlot(ctx context.Context) error {
+	return ctl.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
+		if status.Slot && !status.Lost() {
+			return nil
+		}
+		if err := ctl.recallDeletes(ctx, sql); err != nil {
+			return err
+		}
+		if !ctl.decide(status).recreate {
+			return nil
+		}
+
+		lock := leader.New(sql.PgConn(), info.TableOID, ctl.outbox.Shard)
+		if acquired, err := lock.TryAcquire(ctx); !acquired {
+			return err
+		}
+
+		return ctl.shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) error {
+			return ctl.withSlot(ctx, func(sql *pgx.Conn, _ table.Info, status slot.Status) (err error) {
+				if ctl.decide(status).recreate { // another relay may have been faster
+					_, err = ctl.recreateOutsideSession(ctx, sql, status)
+				}
+				return err
+			})
+		})
+	})
+}

@@ -3,11 +3,13 @@ package supervisor
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"walrelay/postgres/leader"
+	"walrelay/relay/admission"
 )
 
 // The replicas that are candidates for a pool divide its tables by a hash, because a lock per table
@@ -55,7 +57,7 @@ func (p *Pipeline) fitness(now time.Time) fitness {
 	current := p.current.Load()
 	verified, problem := current.relay.Verification()
 	switch {
-	case p.failure.Load() != nil:
+	case p.failure.Load() != nil, errors.As(problem, new(*admission.WaitError)):
 		return failing
 	case current.active(): // its session runs the same checks
 		return fit

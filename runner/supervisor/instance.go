@@ -75,6 +75,7 @@ func (p *Pipeline) newInstance() (err error) {
 	o.Internal.Program = Program(p.Settings.Name)
 	o.Internal.Pooled = p.pooled
 	o.Internal.OwnMonitoring = true
+	o.Internal.Memory = &p.seen
 
 	if previous != nil && p.pool != nil && p.failure.Load() == nil { // a handover of many tables needs no new verification
 		done, problem := previous.relay.Verification()

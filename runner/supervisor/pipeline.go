@@ -17,6 +17,7 @@ import (
 	"walrelay/polling/pool"
 	"walrelay/postgres/leader"
 	"walrelay/relay"
+	"walrelay/relay/admission"
 	"walrelay/relay/monitor"
 )
 
@@ -41,6 +42,7 @@ type Pipeline struct {
 	pooled     *pool.Table // its place there
 	unit       leader.Unit
 	assignment assignment
+	seen       admission.Memory
 	claimed    atomic.Bool
 	placed     atomic.Bool // it has been assigned to some replica
 	current    atomic.Pointer[instance]

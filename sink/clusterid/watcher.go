@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -15,7 +16,8 @@ import (
 // Watcher is a kgo hook that follows the current client of one producer. The zero value is ready for use.
 type Watcher struct {
 	client atomic.Pointer[kgo.Client]
-	id     atomic.Value // a string; it outlasts a client, whose replacement may stay idle
+	id     atomic.Value              // a string; it outlasts a client, whose replacement may stay idle
+	asked  atomic.Pointer[time.Time] // the last request of Refresh
 }
 
 // AddTo returns a producer's options with this hook.
@@ -38,6 +40,25 @@ func (w *Watcher) ID() string {
 
 	id, _ := w.id.Load().(string)
 	return id
+}
+
+// refreshTimeout limits the wait for a cluster that is unavailable.
+const refreshTimeout = 2 * time.Second
+
+// Refresh asks Kafka for the id, unless it has done so within maxAge. An idle client would take minutes to notice another cluster.
+func (w *Watcher) Refresh(ctx context.Context, maxAge time.Duration) {
+	last := w.asked.Load()
+	if last != nil && time.Since(*last) < maxAge || !w.asked.CompareAndSwap(last, new(time.Now())) {
+		return
+	}
+
+	ctx, done := context.WithTimeout(ctx, refreshTimeout)
+	defer done()
+
+	resp, _ := kafkameta.Request().RequestWith(ctx, w.client.Load()) // the producer reports an unreachable cluster
+	if id := Of(resp); id != "" {
+		w.id.Store(id)
+	}
 }
 
 // WarnReplaced logs that events now go to another cluster. The sink and the relay can both notice that, so it logs once.

@@ -22,7 +22,7 @@ var settingsLiterals = regexp.MustCompile(`SELECT E?'([^']*)', \d+, \d+, system_
 // handleSettings registers the statements with which a relay changes from keep to mark.
 func (s *Server) handleSettings() {
 	s.Handle(Statement{Match: Tagged("settings-write"), Run: s.writeSettings})
-	// A simulated database is never renamed, and the stored routing causes only warnings, so these values cannot matter.
+	// A simulated database is never renamed, and its relays accept every difference, so these values cannot matter.
 	for _, tag := range []string{"naming-write", "routing-write"} {
 		s.Handle(Statement{Match: Tagged(tag), Run: func(c *Call) ([][]any, error) {
 			c.Tag = "UPDATE 1"
@@ -46,6 +46,7 @@ func (s *Server) handleSettings() {
 		Run: s.lockHolders,
 	})
 
+	s.Handle(Statement{Match: Tagged("first-topics"), Run: func(*Call) ([][]any, error) { return nil, nil }}) // no other producer has published the table
 	s.Handle(Statement{Match: Tagged("mark-kept"), Params: []uint32{pgtype.TextArrayOID}, Run: s.markKept})
 	s.Handle(Statement{Match: Tagged("extent"), Columns: []Column{{"pages", pgtype.Int8OID}, {"relations", pgtype.Int8OID}}, Run: s.extent})
 	s.Handle(Statement{Match: Tagged("pages"), Columns: []Column{{"id", pgtype.TextOID}}, Run: s.pendingInPages})

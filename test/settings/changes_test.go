@@ -10,7 +10,7 @@ import (
 	"walrelay/postgres/state"
 )
 
-// unstored lists the settings that only a running process knows, besides those with a Reason.
+// unstored lists the settings whose values only a running process knows, besides those with a Reason.
 const unstored = `
 	RELAY_POISON_SCOPE OUTBOX_RETENTION RELAY_SWEEP_INTERVAL RELAY_MEMORY_LIMIT RELAY_SHUTDOWN_TIMEOUT
 	OUTBOX_COLUMN_PAYLOAD OUTBOX_COLUMN_HEADERS OUTBOX_COLUMN_CREATED_AT OUTBOX_COLUMN_ATTEMPTS OUTBOX_COLUMN_ERROR
@@ -43,7 +43,7 @@ func TestEverySettingIsStoredOrNot(t *testing.T) {
 func TestSettingsInTheStateTableAreListed(t *testing.T) {
 	routing, _ := reflect.TypeFor[state.Settings]().FieldByName("Routing")
 	for _, field := range append(reflect.VisibleFields(reflect.TypeFor[state.Settings]()), reflect.VisibleFields(routing.Type)...) {
-		if field.Anonymous || field.Name == routing.Name { // its fields follow
+		if field.Anonymous || field.Name == routing.Name || field.Name == "Origin" || field.Name == "Changes" { // TestGate covers the last two
 			continue
 		}
 

@@ -23,6 +23,7 @@ var table = []Setting{
 	{Name: "RELAY_DEAD_LETTER_TOPIC", Simulation: values{"dead"}},
 	{Name: "OUTBOX_RETENTION", Matrix: values{"1h"}},
 	{Name: "RELAY_EXISTING_ROWS", Simulation: values{"publish"}},
+	{Name: "RELAY_ACCEPT", Reason: "It only decides whether a relay starts. Every simulated relay accepts all differences."},
 	{Name: "RELAY_SHARDS", Simulation: values{"2", "3", "4"}, Matrix: values{"3"}},
 	{Name: "RELAY_SWEEP_INTERVAL", Simulation: values{"0s", "1s", "10s", "1m0s"}},
 	{Name: "RELAY_MEMORY_LIMIT", Simulation: values{"32MiB", "48MiB"}},

@@ -3,8 +3,10 @@ package simulation
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
+	"walrelay/relay"
 	"walrelay/test/settings"
 )
 
@@ -164,3 +166,14 @@ func (g *generator) backlog(p Plan) []Step {
 	}
 	return steps
 }
+
+// guardedVariables is a value of RELAY_ACCEPT with which no relay waits after a Reconfigure.
+var guardedVariables = func() string {
+	names := []string{"ROUTER_SERVICE"}
+	for _, s := range settings.All() {
+		if relay.IsGuarded(s.Name) {
+			names = append(names, s.Name)
+		}
+	}
+	return strings.Join(names, ",")
+}()

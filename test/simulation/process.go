@@ -189,6 +189,7 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	if err := parse(settings, &o.Outbox, &o.Replication, &o.Polling, &o.Router, &o.Kafka, &o.Relay); err != nil {
 		return nil, nil, err
 	}
+	o.Relay.Accept = guardedVariables // a scenario changes them on purpose
 	if setup.Shards > 1 {
 		o.Shard = 1 + replica%setup.Shards
 	}

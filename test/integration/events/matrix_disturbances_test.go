@@ -126,7 +126,7 @@ func (in *installation) deadLetter() {
 	in.awaitDeadLetters(1)
 
 	in.relay.Stop(in.t)
-	in.f.Setenv("ROUTER_TOPIC_ALLOW", "")
+	in.f.Remove("ROUTER_TOPIC_ALLOW")
 	in.start()
 	in.write("a", "b")
 	in.awaitDeadLetters(2) // key a is blocked, key b is not

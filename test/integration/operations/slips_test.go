@@ -80,6 +80,7 @@ func TestDoctorComparesTheSettingsIfItCannotReadTheLocks(t *testing.T) {
 	f.UseRelayRole(t)
 	f.DB.Exec(t, "REVOKE SELECT ON pg_locks FROM PUBLIC")
 	logcheck.Absent(t, fmt.Sprint(f.Doctor(t)), "has other settings")
+	logcheck.Absent(t, fmt.Sprint(f.Doctor(t)), "would wait")
 
 	f.Setenv("ROUTER_SERVICE", "billing")
 	fixture.Contains(t, fmt.Sprint(f.Doctor(t)), "ROUTER_SERVICE is billing instead of "+f.Service)

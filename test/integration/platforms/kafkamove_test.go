@@ -30,6 +30,7 @@ func TestMoveToAnotherKafkaCluster(t *testing.T) {
 			f.Setenv("KAFKA_BROKERS", next.Brokers())
 			f.Walrelay(t, 0, "doctor")
 			f.Walrelay(t, 0, "replay", "--all")
+			f.Walrelay(t, 0, "accept", "--yes")
 			r = f.Relay(t).Ready(t)
 			insert(4)
 			records, err := next.Consume(t, topic).Events(fixture.Within(t, fixture.Limit), 4)

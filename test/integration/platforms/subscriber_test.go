@@ -81,6 +81,7 @@ func TestBlueGreenCutover(t *testing.T) {
 			}
 
 			dropSubscription(t, green)
+			fixture.Contains(t, green.Walrelay(t, 0, "accept", "--yes"), "may be a copy")
 			if next.Ready(t); value != "polling" {
 				next.Await(t, "msg=streaming")
 			}

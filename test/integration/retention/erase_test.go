@@ -92,7 +92,7 @@ func TestAdvisedChangesAfterErasure(t *testing.T) {
 			f.Walrelay(t, 0, "dead-letter", "discard", "--key", "discarded", "--yes")
 			r.Stop(t)
 
-			f.Setenv("ROUTER_TOPIC_ALLOW", "")
+			f.Remove("ROUTER_TOPIC_ALLOW")
 			f.DB.Exec(t, "UPDATE outbox_dead_letter SET letter_done_at = letter_done_at - interval '2 hours'")
 			r = f.Relay(t).Ready(t)
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "", keysWithMailsSQL)

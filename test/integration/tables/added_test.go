@@ -93,7 +93,7 @@ func TestAddedEventIDReachesWaitingDeadLetters(t *testing.T) {
 		o.awaitDeadLetters("1 2")
 		r.Stop(t)
 		o.exec(insert("a", 3), "DELETE FROM outbox WHERE payload = '1'", "ALTER TABLE outbox ADD event_id uuid NOT NULL DEFAULT gen_random_uuid()")
-		o.Setenv("OUTBOX_COLUMN_EVENT_ID", "")
+		o.Remove("OUTBOX_COLUMN_EVENT_ID")
 		o.Relay(t).Ready(t)
 		o.exec(insert("a", 4))
 		o.awaitDeadLetters("1 2 3 4")

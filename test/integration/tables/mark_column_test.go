@@ -32,6 +32,7 @@ func TestSettingsThatIgnoreOwnMarksAreRefused(t *testing.T) {
 	o.leaveKeep().Stop(t)
 	o.exec("GRANT UPDATE, DELETE ON outbox TO " + o.Role())
 
+	o.set("RELAY_ACCEPT=OUTBOX_PENDING") // which does not get a relay past these refusals
 	const ours = "OUTBOX_COLUMN_PUBLISHED_AT=published_at"
 	for _, c := range []struct {
 		settings []string

@@ -55,7 +55,7 @@ func TestRenamedOptionalColumnIsReported(t *testing.T) {
 	fixture.Contains(t, fmt.Sprint(found), `"buyer"`, setting+"=buyer_id")
 }
 
-func TestStandbyOfAnotherServiceWarnsAndTakesOver(t *testing.T) {
+func TestStandbyOfAnotherServiceWaits(t *testing.T) {
 	t.Parallel()
 	const setting = "ROUTER_SERVICE"
 	f := fixture.New(t)
@@ -64,29 +64,31 @@ func TestStandbyOfAnotherServiceWarnsAndTakesOver(t *testing.T) {
 	replica := f.Relay(t).Ready(t)
 
 	f.Setenv(setting, f.Service+".billing")
-	standby := f.Relay(t).Ready(t)
+	standby := f.Relay(t)
 	found := findingsAbout(t, f.Environ(), setting)
-	if len(found) != 1 || found[0].Status != "warn" {
-		t.Fatalf("doctor reports %+v, want one warning", found)
+	if len(found) != 1 || found[0].Status != "fail" {
+		t.Fatalf("doctor reports %+v, want one failure", found)
 	}
-	fixture.Contains(t, fmt.Sprint(found[0]), setting+" is "+f.Service+".billing instead of "+f.Service, "give each service its own table")
+	fixture.Contains(t, fmt.Sprint(found[0]), setting+" is "+f.Service+".billing instead of "+f.Service, "give each service its own OUTBOX_TABLE")
 
-	standby.Await(t, found[0].Text)
-	if err := standby.Relay.Ready(); err != nil {
-		t.Errorf("the standby is not ready: %v", err)
+	standby.Await(t, "this relay waits")
+	if s := standby.Status(); s.Ready || s.Phase != "waiting" || !strings.Contains(s.ToDo[0].Command, "walrelay accept") {
+		t.Errorf("the standby has the status %+v", s)
 	}
+	fixture.Contains(t, f.Walrelay(t, 1, "accept", "--yes"), "is the leader")
 	if strings.Contains(replica.Log(), setting) {
 		t.Errorf("a replica of the same service warns:\n%s", replica.Log())
 	}
 
 	replica.Stop(t)
 	first.Stop(t)
+	f.Walrelay(t, 0, "accept", "--yes")
 	publish(t, f)
 	standby.Stop(t)
 
 	f.Setenv(setting, f.Service)
 	awaitSQL(t, f, "0", "SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE datname = current_database() AND locktype = 'advisory'")
-	if found := findingsAbout(t, f.Environ(), setting); len(found) > 0 {
-		t.Errorf("without a leader, doctor reports %+v", found)
+	if found := findingsAbout(t, f.Environ(), setting); len(found) != 1 || found[0].Status != "fail" {
+		t.Errorf("going back needs the command too, but without a leader, doctor reports %+v", found)
 	}
 }

@@ -27,7 +27,7 @@ func TestDeadLettersAndPausesSurviveResharding(t *testing.T) {
 			}
 			command(t, f, 0, "now has 3 shards", "reshard", "3", "--from-table")
 
-			f.Setenv("ROUTER_TOPIC_ALLOW", "")
+			f.Remove("ROUTER_TOPIC_ALLOW")
 			g := start(t, f, 3).await(t, "paused")
 			write(t, w)
 			command(t, f, 0, "", "resume", "--wait", "50s")

@@ -104,7 +104,7 @@ func testUnlistedTopic(t *testing.T, released program) {
 	write()
 	r.runs.Stop(t)
 
-	f.Setenv("ROUTER_TOPIC_ALLOW", "")
+	f.Remove("ROUTER_TOPIC_ALLOW")
 	r.begin(t, released).Ready(t)
 	write()
 	released.command(t, f, "dead-letter", "retry")

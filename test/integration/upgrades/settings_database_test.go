@@ -60,19 +60,22 @@ func TestRestoreUnderAnotherName(t *testing.T) {
 			}
 
 			in.restoreUnderAnotherName()
-			fix := in.expectRefusal(reason)
+			waiting, fix := in.expectWait(reason)
+			waiting.Stop(t)
 			choices := serviceChoice.FindAllStringSubmatch(fix, -1)
 			if len(choices) != 2 || choices[0][1] != in.Service || choices[1][1] != strings.ReplaceAll(in.DB.Name, "_", "-") {
 				t.Fatalf("the fix is %q", fix)
 			}
 
 			unset := in.set(choices[0][0])
+			fixture.Contains(t, in.command(0, "accept", "--yes"), "may be a copy")
 			in.publishOne()
 			in.awaitEvents() // on the topics of the first database
 			in.command(0, "replay", "--all", "--dry-run")
 
 			unset() // as on another host
-			in.expectRefusal(reason)
+			waiting, _ = in.expectWait(reason)
+			waiting.Stop(t)
 			for _, command := range []string{"audit", "audit --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11", "replay --all", "slot recover --yes"} {
 				fixture.Contains(t, in.command(1, strings.Fields(command)...), reason, choices[0][0])
 			}

@@ -45,9 +45,10 @@ func TestLeaderWarnsOfOtherSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	in.set("ROUTER_TOPIC= KAFKA_BROKERS=" + net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[0])))
+	in.set("ROUTER_TOPIC={service}.{aggregate}.{event} KAFKA_BROKERS=" + net.JoinHostPort("127.0.0.1", fmt.Sprint(ports[0])))
 	second := in.Binary(t)
-	in.await("", storedCluster)
+	in.awaitLog(second, otherSettings)
+	in.await("blue", storedCluster) // an unknown id does not replace it
 	startCluster(t, "green", kfake.Ports(ports...))
 	in.await("green", storedCluster)
 	second.Stop(t)
@@ -81,7 +82,7 @@ func TestRoutingAfterARollbackIsUnknown(t *testing.T) {
 	logcheck.Absent(t, upgraded.Log(), clusterReplaced)
 
 	in.set("ROUTER_FORMAT= KAFKA_BROKERS=" + startCluster(t, "staging"))
-	fixture.Contains(t, fmt.Sprint(in.Doctor(t)), "ROUTER_FORMAT is native instead of cloudevents", "KAFKA_BROKERS is staging instead of green")
+	fixture.Contains(t, fmt.Sprint(in.Doctor(t)), "ROUTER_FORMAT is unset instead of cloudevents", "KAFKA_BROKERS is staging instead of green")
 }
 
 // The entry is still stored under the table's old name when the first leader amends it.
@@ -106,72 +107,21 @@ func TestSettingsThatChangeWithARenameAreStored(t *testing.T) {
 	in.expectEachOnce()
 }
 
+// The table has no row that the condition excludes, but may get one at any time.
 func TestLostPendingCondition(t *testing.T) {
 	t.Parallel()
-	const reason = "OUTBOX_PENDING is unset"
-	in := install(t, "RELAY_MODE=polling")
+	in := install(t, "RELAY_MODE=polling OUTBOX_PENDING=status=NEW,published_at")
 	in.DB.Exec(t, "ALTER TABLE outbox ADD status text DEFAULT 'NEW'")
-	withdraw := func() {
-		in.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, status) VALUES ('Order', '42', 'Created', '0', 'CANCELLED')")
-	}
-	publish := func(settings string) (log string) {
-		defer in.set(settings)()
-		in.write()
-		relay := in.start()
-		in.await("0", "SELECT count(*) FROM outbox WHERE status = 'NEW' AND published_at IS NULL")
-		relay.Stop(t)
-		return relay.Log()
-	}
+	in.publishOne()
 
-	withdraw()
-	publish("OUTBOX_PENDING=status=NEW,published_at")
-	in.set("RELAY_EXISTING_ROWS=skip") // which is often left over from the first start
-	in.applyFix(in.expectRefusal(reason), "UPDATE")
-	fixture.Contains(t, publish(""), "OUTBOX_PENDING is published_at instead of status=NEW,published_at")
-	in.expectEachOnce()
-
-	withdraw()
-	publish("OUTBOX_PENDING=status=NEW,published_at")
-	publish("RELAY_EXISTING_ROWS=publish")
-	in.await("0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
-}
-
-// In a large table without a suitable index, the search for such rows can time out at every start.
-func TestLostConditionCheckThatTimesOutOnlyWarns(t *testing.T) {
-	t.Parallel()
-	in := install(t, "RELAY_MODE=polling OUTBOX_PENDING=status=NEW,published_at")
-	in.DB.Exec(t, "CREATE EXTENSION citext; ALTER TABLE outbox ADD status citext DEFAULT 'NEW'")
-	in.start().Stop(t)
-
+	in.set("OUTBOX_PENDING= RELAY_EXISTING_ROWS=publish") // which is often left over from the first start
+	relay, _ := in.expectWait("OUTBOX_PENDING is unset instead of status=NEW,published_at")
 	in.write()
-	in.DB.Exec(t, `CREATE OR REPLACE FUNCTION citext_eq(citext, citext) RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RAISE query_canceled; END'`)
-	in.set("OUTBOX_PENDING=")
-	const skipped = "the search for rows that are pending only because OUTBOX_PENDING is unset has timed out"
-	fixture.Contains(t, fmt.Sprint(in.Doctor(t)), skipped)
-
-	relay := in.start()
-	in.awaitEvents()
+	in.DB.Exec(t, "UPDATE outbox SET status = 'DRAFT' WHERE published_at IS NULL")
 	relay.Stop(t)
-	fixture.Contains(t, relay.Log(), skipped)
-	fixture.Contains(t, relay.Log(), "OUTBOX_PENDING is published_at instead of status=NEW,published_at")
-}
+	in.await("1", pendingCount)
 
-// Rows outside the row filter may wait for another publisher, and retention would delete them once they are marked.
-func TestSkippingAfterALostConditionKeepsTheRowFilter(t *testing.T) {
-	t.Parallel()
-	in := install(t, "RELAY_MODE=polling OUTBOX_PENDING=status=NEW,published_at")
-	if in.DB.Text(t, "SELECT current_setting('server_version_num')::int < 150000") == "t" {
-		t.Skip("row filters need PostgreSQL 15")
-	}
-
-	in.DB.Exec(t, `ALTER TABLE outbox ADD status text DEFAULT 'NEW';
-		ALTER PUBLICATION `+in.DB.Text(t, "SELECT pubname FROM pg_publication")+` SET TABLE outbox WHERE (aggregate_type = 'Order');
-		INSERT INTO outbox (aggregate_type, aggregate_id, event_type, status) VALUES ('Order', '1', 'a', 'CANCELLED'), ('Mail', '2', 'a', 'QUEUED')`)
-	in.start().Stop(t)
-
-	in.set("OUTBOX_PENDING=")
-	in.applyFix(in.expectRefusal("OUTBOX_PENDING is unset"), "UPDATE")
-	if marked := in.DB.Text(t, "SELECT string_agg(aggregate_type, ',' ORDER BY id) FROM outbox WHERE published_at IS NOT NULL"); marked != "Order" {
-		t.Errorf("the statement has marked the rows of %s, want only those of Order", marked)
-	}
+	in.command(0, "accept", "--yes")
+	in.publishOne()
+	in.expectEachOnce()
 }

@@ -139,11 +139,15 @@ func (c change) exercise(in *installation) {
 	in.awaitDeadLetters("1")
 	relay.Stop(t)
 	restore()
+	in.Remove("ROUTER_TOPIC_ALLOW")
 	in.write()
 
 	in.await("0", "SELECT count(*) FROM pg_replication_slots WHERE active AND database = current_database()")
 	in.DB.Exec(t, in.expand(c.between))
 	restore = in.set(c.to)
+	if c.setting() == "ROUTER_SERVICE" {
+		in.command(0, "accept", "--yes")
+	}
 	if c.outcome == refused {
 		const streamState = "SELECT string_agg(s::text, ' ' ORDER BY outbox, shard) FROM walrelay_state s WHERE outbox ~ '^outbox' AND shard > " + staterow.Phase
 		const slots = "SELECT coalesce(string_agg(slot_name, ' ' ORDER BY slot_name), '') FROM pg_replication_slots WHERE database = current_database()"

@@ -209,6 +209,9 @@ func printAudit(w io.Writer, r *Report, program string) {
 	if r.Excluded > 0 {
 		line(r.Excluded, excludedText(r.PendingIf))
 	}
+	if !r.TopicsChanged.IsZero() {
+		fmt.Fprintf(w, "\nThese numbers cover only the events since %s, when the topics or the format changed.\n", r.TopicsChanged.Format(time.RFC3339))
+	}
 	if r.UnauditedPrefix != "" {
 		fmt.Fprintln(w, "\nThese numbers cover rows only: events written as logical messages cannot be audited.")
 	}
@@ -226,7 +229,7 @@ func printAudit(w io.Writer, r *Report, program string) {
 	if len(r.Cautions) > 0 {
 		fmt.Fprintln(w, "\nbefore you republish\n  "+strings.Join(r.Cautions, "\n  "))
 	}
-	if r.Missing > 0 {
+	if r.Missing > 0 && !r.otherTopics {
 		printRepublishing(w, r, program)
 	}
 	if r.Mismatched > 0 {

@@ -244,6 +244,9 @@ func (f *finder) search(ctx context.Context, where string) error {
 	case r.Found > 0:
 		e.State = OnKafka
 		e.Locations = []Location{a.only.found}
+	case r.Missing > 0 && e.At.Before(a.marks.rerouted):
+		e.State = Unverified
+		f.note("%s", a.marks.reroutedLimit())
 	case r.Missing > 0:
 		e.State = Missing
 	case r.Rows == 0:

@@ -3,14 +3,12 @@ package audit
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
-
-	"github.com/jackc/pgerrcode"
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/postgres"
-	tableshard "walrelay/postgres/shard"
 	"walrelay/postgres/state"
 )
 
@@ -20,6 +18,9 @@ type marks struct {
 	since time.Time // only a later published_at tells when its row was sent
 
 	changed time.Time // see state.Marking
+
+	rerouted    time.Time // when the relay began to use the audit's topics, if it had others before
+	otherTopics bool      // the last leader had other topics than the audit
 }
 
 // decideMarks takes the audit's own setting, and those of the last leader of each shard, which are zero if unknown.
@@ -41,21 +42,24 @@ func (m marks) dates(publishedAt int64) bool { return !m.keeps && publishedAt > 
 
 func (a *audit) readMarks(ctx context.Context, rd *reader.Reader) (marks, error) {
 	states := state.For(rd.Outbox)
-	sharding, err := states.ReadSharding(ctx, rd.Conn, rd.Server)
+	records, err := states.ReadRecords(ctx, rd.Conn, rd.Server)
 	if err != nil {
 		return marks{}, err
 	}
 
 	var stored []state.Settings
-	for _, id := range tableshard.All(sharding.Count) {
-		s, err := states.Shard(id).ReadSettings(ctx, rd.Conn, rd.Server)
-		if err != nil && !postgres.IsUnreadable(err) && !postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) { // the relay ignores invalid JSON too
-			return marks{}, err
-		}
-		stored = append(stored, s)
+	var changes state.Changes
+	for _, r := range records {
+		stored = append(stored, r.Settings)
+		changes = changes.Latest(r.Changes)
 	}
 
 	m := decideMarks(a.o.AfterPublish, stored, rd.Server.HasPublishedAt)
+	m.otherTopics = !slices.ContainsFunc(stored, func(s state.Settings) bool { return !states.ChangesTopics(s) })
+	if !m.otherTopics {
+		m.rerouted = changes.Topics
+	}
+
 	m.keeps = m.keeps || a.absent != nil
 	if m.keeps || !rd.Server.HasPublishedAt {
 		return m, nil
@@ -86,4 +90,11 @@ func (a *audit) markedRows(rd *reader.Reader) (string, error) {
 		return "false", nil
 	}
 	return rd.MarkedRows()
+}
+
+// reroutedLimit says which events an audit with the present topics cannot find.
+func (m marks) reroutedLimit() string {
+	at := m.rerouted.UTC().Format(time.RFC3339)
+	return "events from before " + at + " are not audited, because the topics or the format changed then: " +
+		"to audit those, use the earlier settings and --until " + at
 }

@@ -92,6 +92,10 @@ func (a *audit) selectRows(ctx context.Context, rd *reader.Reader) (sel reader.S
 		since = a.marks.since.Add(time.Microsecond)
 	}
 
+	if a.marks.rerouted.After(since) {
+		since = a.marks.rerouted
+	}
+
 	at := "t." + postgres.Ident(rd.Time)
 	sel.Where = fmt.Sprintf("%s >= %s and %s < %s", at, rd.TimeLiteral(since), at, rd.TimeLiteral(a.o.Until))
 	if a.o.AggregateID != "" {

@@ -41,11 +41,11 @@ func WarnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Confi
 		return "", nil
 	}
 
-	var leaders []state.Settings
+	var leaders []state.Record
 	var info table.Info
 	err = outbox.WithConn(ctx, func(conn *pgx.Conn, described table.Info) (err error) {
 		info = described
-		leaders, err = state.For(outbox).ReadAllSettings(ctx, conn, info)
+		leaders, err = state.For(outbox).ReadRecords(ctx, conn, info)
 		return err
 	})
 	if pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded) {
@@ -53,12 +53,12 @@ func WarnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Confi
 	}
 
 	var cluster string
-	if slices.ContainsFunc(leaders, func(s state.Settings) bool { return s.Routing.Cluster != "" }) {
+	if slices.ContainsFunc(leaders, func(s state.Record) bool { return s.Routing.Cluster != "" }) {
 		cluster = clusterid.Of(FetchMetadata(ctx, cfg.Kafka))
 	}
 
 	for _, last := range leaders {
-		differences := slices.DeleteFunc(state.For(outbox).Compare(last, info, cluster), func(d state.Difference) bool {
+		differences := slices.DeleteFunc(state.For(outbox).Compare(last.Settings, info, cluster), func(d state.Difference) bool {
 			return slices.Contains(unneeded, d.Variable) && os.Getenv(d.Variable) == ""
 		})
 		if len(differences) > 0 {

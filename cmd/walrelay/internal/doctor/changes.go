@@ -3,6 +3,8 @@ package doctor
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -12,6 +14,7 @@ import (
 	"walrelay/postgres/shard"
 	"walrelay/postgres/state"
 	"walrelay/relay"
+	"walrelay/relay/admission"
 )
 
 // pausedCheck names the warning of a relay that would start, but publish nothing.
@@ -23,9 +26,7 @@ func (d *database) checkLastSettings(ctx context.Context) {
 		return
 	}
 
-	outbox := d.outbox
-	outbox.SkippedCheck = func(warning, remedy string) { d.warn("changed settings", warning, do("%s", remedy)) }
-	_, leavesKeep, err := state.For(&outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
+	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
 	if sqlState(err) == pgerrcode.ReadOnlySQLTransaction { // reading the state of a renamed table writes, which only doctor's session cannot
 		err = nil
 	}
@@ -34,27 +35,39 @@ func (d *database) checkLastSettings(ctx context.Context) {
 	}
 }
 
-// checkService warns if a running leader of any shard has other settings. It leaves the Kafka cluster to checkCluster.
+// checkService fails if the relay would wait at the gate, and warns if a running leader of any shard has other values. It leaves
+// the decision to checkCluster, which gets the id of the Kafka cluster.
 func (d *database) checkService(ctx context.Context) {
 	t := state.For(&d.outbox)
-	all, _ := t.ReadAllSettings(ctx, d.conn, d.server) // checkSupportTables reports an unusable walrelay_state
+	all, _ := t.ReadRecords(ctx, d.conn, d.server) // checkSupportTables reports an unusable walrelay_state
+	found, _ := t.ReadOwnTables(ctx, d.conn)       // likewise
 	shards := shard.All(len(all))
 	holders, err := leader.ReadHolders(ctx, d.conn, d.server.TableOID)
 
-	compare := func(check, cluster string, matters func(state.Differences) bool) {
+	chosen := slices.Contains(slices.Concat(d.outbox.Choices.Explicit, d.outbox.Choices.Accept), "KAFKA_PARTITIONER")
+	d.waitsForPartitioner = !chosen && len(all) > 0 && all[0].Settings == (state.Settings{})
+
+	d.checkCluster = func(id string) {
+		var changed state.Differences
 		for i, last := range all {
 			mayBeRunning := err != nil || holders.Shards[shards[i]]
-			if differences := t.Compare(last, d.server, cluster); mayBeRunning && matters(differences) {
-				warning, remedy := t.AdviseStandby(differences)
-				d.warn(check, warning, do("%s", remedy))
+			facts := state.Facts{Cluster: id, DatabaseOID: found.Database}
+			facts.Seen = t.Observe(last, d.server, facts, mayBeRunning && id != "")
+
+			if differences := t.Decide(last, d.server, facts); len(differences) > 0 {
+				why := admission.Explain(&d.outbox, differences, "walrelay accept with these settings")
+				d.fail("changed settings", "the relay would wait, because "+why.Reason, do("%s", why.Remedy))
 				return
 			}
+			if mayBeRunning && len(changed) == 0 {
+				changed = t.Compare(last.Settings, d.server, id)
+			}
 		}
-	}
 
-	compare("service", "", func(found state.Differences) bool { return len(found) > 0 })
-	d.checkCluster = func(id string) {
-		compare("cluster", id, func(found state.Differences) bool { return found.Has(state.ClusterVariable) })
+		if len(changed) > 0 {
+			d.warn("service", fmt.Sprintf("the leader of table %s has other settings, and all events follow those of whichever relay is the leader: here, %s",
+				d.outbox.Table, changed), do("give all relays of the table the same settings, unless you are changing those"))
+		}
 	}
 }
 
@@ -86,4 +99,15 @@ func (d *database) acceptsChange(err error) bool {
 		d.warn(check, err.Error())
 	}
 	return !refused
+}
+
+// checkStoredSettings calls checkCluster. connected is nil if Kafka was not reached.
+func (c *checker) checkStoredSettings(connected *cluster) {
+	switch {
+	case c.checkCluster == nil:
+	case connected == nil:
+		c.checkCluster("")
+	default:
+		c.checkCluster(connected.id)
+	}
 }

@@ -112,6 +112,7 @@ func (s *shared) run(ctx context.Context, o checkOptions) bool {
 
 	c.part = Kafka
 	if blocked[Kafka] {
+		c.checkStoredSettings(nil)
 		c.skip("all", "correct the settings first")
 	} else {
 		c.kafka(ctx, routes)
@@ -140,7 +141,8 @@ type checker struct {
 
 	checkpointNames []string // of the table or its shards, with exactly-once
 
-	checkCluster func(id string) // compares the id with the running leaders'; nil if those were not read
+	checkCluster        func(id string) // compares the settings with the stored ones, given the cluster's id or ""; nil if those were not read
+	waitsForPartitioner bool            // at its first start, the relay compares the partitioner with the existing records
 }
 
 func (c *checker) ok(check, format string, args ...any) {

@@ -50,11 +50,10 @@ func (c *checker) kafka(ctx context.Context, routes routes) {
 		routes = c.exampleRoutes()
 	}
 
-	if connected := onceValue(c, "brokers", func() *cluster { return c.connectKafka(ctx) }); connected != nil {
-		if c.checkCluster != nil {
-			c.checkCluster(connected.id)
-		}
+	connected := onceValue(c, "brokers", func() *cluster { return c.connectKafka(ctx) })
+	c.checkStoredSettings(connected)
 
+	if connected != nil {
 		own := *connected
 		own.checker = c
 		key := fmt.Sprintf("topics %q %t %q", routes.topics, routes.guess, c.cfg.Relay.DeadLetterTopic)

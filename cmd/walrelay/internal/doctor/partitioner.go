@@ -4,45 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/sink"
 )
-
-// keySample counts how many keyed records of a topic are where each partitioner would put them.
-type keySample struct {
-	partitions int
-	records    int
-	matches    map[sink.Partitioner]int
-}
-
-func newKeySample(partitions int) *keySample {
-	return &keySample{partitions: partitions, matches: make(map[sink.Partitioner]int)}
-}
-
-func (s *keySample) add(r *kgo.Record) {
-	if len(r.Key) == 0 { // librdkafka spreads empty keys randomly
-		return
-	}
-
-	s.records++
-	for _, p := range sink.Partitioners() {
-		if partition, _ := p.Partition(r.Key, s.partitions); partition == r.Partition {
-			s.matches[p]++
-		}
-	}
-}
-
-// candidates returns the partitioners that match every record.
-func (s *keySample) candidates() (all []sink.Partitioner) {
-	for _, p := range sink.Partitioners() {
-		if s.matches[p] == s.records {
-			all = append(all, p)
-		}
-	}
-	return all
-}
 
 // checkPartitioner checks that the relay would keep existing keys on their partitions.
 func (c *cluster) checkPartitioner(topics []topic, sample *recordSample) {
@@ -77,15 +40,17 @@ func (c *cluster) checkPartitioner(topics []topic, sample *recordSample) {
 	var matching, inconclusive []string
 	for _, name := range readable {
 		s := sample.keys[name]
-		moved := s.records - s.matches[configured]
-		candidates := s.candidates()
+		moved := s.Records - s.Matches[configured]
+		candidates := s.Candidates()
 		text := fmt.Sprintf("%s: KAFKA_PARTITIONER=%s would put %d of %d recent records on another partition, which breaks the order of their keys",
-			name, configured, moved, s.records)
+			name, configured, moved, s.Records)
 		switch {
 		case moved == 0 && len(candidates) == 1:
 			matching = append(matching, name)
 		case moved == 0:
 			inconclusive = append(inconclusive, name)
+		case len(candidates) == 1 && c.waitsForPartitioner:
+			c.fail(check, text+"; the relay would wait", set("KAFKA_PARTITIONER=%s", candidates[0]), do("or, if keys may move, run walrelay accept"))
 		case len(candidates) == 1:
 			c.warn(check, text, set("KAFKA_PARTITIONER=%s", candidates[0]))
 		default:

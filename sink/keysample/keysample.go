@@ -1,0 +1,172 @@
+// Package keysample infers the partitioner of a topic's producers from its latest records. Users may not rely on this package.
+package keysample
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"math"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/sink"
+	"walrelay/sink/kafkameta"
+	"walrelay/sink/seeds"
+)
+
+// sampledOffsets is how many of the latest offsets of each partition are read.
+const sampledOffsets = 50
+
+// Sample counts how many keyed records of a topic are where each partitioner would put them.
+type Sample struct {
+	partitions int
+	Records    int
+	Matches    map[sink.Partitioner]int
+}
+
+// New returns an empty sample of a topic.
+func New(partitions int) *Sample {
+	return &Sample{partitions: partitions, Matches: make(map[sink.Partitioner]int)}
+}
+
+// Add counts a record.
+func (s *Sample) Add(r *kgo.Record) {
+	if len(r.Key) == 0 { // librdkafka spreads empty keys randomly
+		return
+	}
+
+	s.Records++
+	for _, p := range sink.Partitioners() {
+		if partition, _ := p.Partition(r.Key, s.partitions); partition == r.Partition {
+			s.Matches[p]++
+		}
+	}
+}
+
+// Candidates returns the partitioners that match every record.
+func (s *Sample) Candidates() (all []sink.Partitioner) {
+	for _, p := range sink.Partitioners() {
+		if s.Matches[p] == s.Records {
+			all = append(all, p)
+		}
+	}
+	return all
+}
+
+// FindOther returns the first of the topics whose records fit exactly one partitioner, if that is not the configured one.
+// It skips topics that are missing or that the ACLs hide.
+func FindOther(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []string) (topic string, fitting sink.Partitioner, err error) {
+	opts, err := cfg.Connect(slog.New(slog.DiscardHandler))
+	if err != nil {
+		return "", "", err
+	}
+
+	opts = append(opts, kgo.SeedBrokers(cfg.Brokers...), kgo.ClientID(cfg.ClientID), kgo.DisableClientMetrics(), kgo.RequestRetries(len(cfg.Brokers)))
+	client, err := seeds.NewClient(append(opts, extra...))
+	if err != nil {
+		return "", "", err
+	}
+	defer client.Close()
+
+	req := kafkameta.Request(topics...)
+	req.IncludeTopicAuthorizedOperations = true
+	resp, err := req.RequestWith(ctx, client)
+	if err != nil {
+		return "", "", err
+	}
+
+	var readable []string
+	samples := make(map[string]*Sample)
+	for _, t := range resp.Topics {
+		mayRead := t.AuthorizedOperations == math.MinInt32 || t.AuthorizedOperations&(1<<kmsg.ACLOperationRead) != 0 // the first means unknown
+		if t.ErrorCode == 0 && t.Topic != nil && len(t.Partitions) > 1 && mayRead {
+			readable = append(readable, *t.Topic)
+			samples[*t.Topic] = New(len(t.Partitions))
+		}
+	}
+	if len(readable) == 0 {
+		return "", "", nil
+	}
+
+	err = ReadLatest(ctx, client, readable, func(r *kgo.Record) { samples[r.Topic].Add(r) })
+	if errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return "", "", nil
+	}
+	if err != nil {
+		return "", "", err
+	}
+
+	slices.Sort(readable)
+	for _, name := range readable {
+		if all := samples[name].Candidates(); len(all) == 1 && all[0] != cmp.Or(cfg.Partitioner, sink.Murmur2) {
+			return name, all[0], nil
+		}
+	}
+	return "", "", nil
+}
+
+// ReadLatest reads the end of every partition, without a consumer group.
+func ReadLatest(ctx context.Context, client *kgo.Client, topics []string, visit func(*kgo.Record)) error {
+	admin := kadm.NewClient(client)
+	starts, startErr := admin.ListStartOffsets(ctx, topics...)
+	ends, endErr := admin.ListEndOffsets(ctx, topics...)
+	if err := errors.Join(startErr, endErr, starts.Error(), ends.Error()); err != nil {
+		return err
+	}
+
+	from := make(map[string]map[int32]kgo.Offset)
+	unread := 0
+	for _, name := range topics {
+		for partition, end := range ends[name] {
+			start := max(starts[name][partition].Offset, end.Offset-sampledOffsets)
+			if start >= end.Offset {
+				continue
+			}
+			if from[name] == nil {
+				from[name] = make(map[int32]kgo.Offset)
+			}
+
+			from[name][partition] = kgo.NewOffset().At(start)
+			unread++
+		}
+	}
+
+	if unread == 0 {
+		return nil
+	}
+
+	// Control records are kept because a partition may end with a transaction marker.
+	consumer, err := seeds.NewClient(client.Opts(), kgo.ConsumePartitions(from), kgo.KeepControlRecords(), kgo.FetchMaxBytes(4<<20))
+	if err != nil {
+		return err
+	}
+	defer consumer.Close()
+
+	for unread > 0 {
+		fetches := consumer.PollFetches(ctx)
+		if err := fetches.Err(); err != nil {
+			return err
+		}
+
+		fetches.EachRecord(func(r *kgo.Record) {
+			end, pending := ends[r.Topic][r.Partition]
+			if !pending {
+				return
+			}
+			if !r.Attrs.IsControl() {
+				visit(r)
+			}
+			if r.Offset >= end.Offset-1 {
+				delete(ends[r.Topic], r.Partition)
+				unread--
+			}
+		})
+	}
+
+	return nil
+}

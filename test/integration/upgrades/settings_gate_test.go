@@ -1,0 +1,210 @@
+package upgrades
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/sink"
+	"walrelay/test/harness/logcheck"
+	"walrelay/test/integration/fixture"
+)
+
+const (
+	waits        = "this relay waits as a standby"
+	wholeState   = "SELECT string_agg(s::text, ' ' ORDER BY outbox, shard) FROM walrelay_state s"
+	pendingCount = "SELECT count(*) FROM outbox WHERE published_at IS NULL"
+	slotCount    = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"
+)
+
+// awaitLog waits until a relay has logged all the texts.
+func (in *installation) awaitLog(b *fixture.Binary, texts ...string) {
+	in.t.Helper()
+	fixture.Await(in.t, fmt.Sprintf("the relay logs %q", texts), func() bool {
+		return !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(b.Log(), text) })
+	})
+}
+
+// expectWait requires that a new relay and doctor report the difference. It returns that relay, and doctor's fix.
+func (in *installation) expectWait(difference string) (b *fixture.Binary, fix string) {
+	in.t.Helper()
+	b = in.Binary(in.t)
+	in.awaitLog(b, waits, difference, "accept")
+
+	findings := in.Doctor(in.t)
+	i := slices.IndexFunc(findings, func(f fixture.Finding) bool { return f.Status == "fail" && strings.Contains(f.Text, difference) })
+	if i < 0 {
+		in.t.Fatalf("doctor does not fail with %q: %v", difference, findings)
+	}
+	return b, findings[i].Fix[0].Text
+}
+
+func TestLostVariableWaitsForAccept(t *testing.T) {
+	t.Parallel()
+	for name, settings := range map[string]string{
+		"streaming": "",
+		"shards":    shards,
+		"pipelines": "RELAY_MODE=polling RELAY_PIPELINES=shop",
+		"tenants":   "RELAY_MODE=polling OUTBOX_TABLES=public.outbox REPLICATION_SLOT= REPLICATION_PUBLICATION=",
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			in := install(t, settings+" ROUTER_TOPIC_ALLOW={svc}.*")
+			old := in.start()
+			in.write()
+			in.await("0", pendingCount)
+			fixture.Contains(t, in.command(0, "accept"), "nothing to accept")
+
+			in.set("ROUTER_TOPIC_ALLOW=")
+			next := in.Binary(t)
+			in.awaitLog(next, waits, "ROUTER_TOPIC_ALLOW is unset instead of set")
+			fixture.Contains(t, in.command(2, "accept"), "ROUTER_TOPIC_ALLOW is unset", "--yes")
+			fixture.Contains(t, in.command(0, "accept", "--yes"), "accepted for 1 table")
+
+			// The old leader steps down, or it would store the variable again.
+			in.awaitLog(old, waits, "ROUTER_TOPIC_ALLOW is set instead of unset")
+			next.Ready(t)
+			old.Stop(t)
+			in.write()
+			in.awaitEvents()
+			next.Stop(t)
+			in.expectEachOnce()
+		})
+	}
+}
+
+func TestAnotherClusterCannotSeizeTheTable(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling KAFKA_BROKERS="+startCluster(t, "blue"))
+	production := in.start()
+	in.write()
+	in.await("0", pendingCount)
+	in.await("blue", storedCluster)
+
+	in.set("KAFKA_BROKERS=" + startCluster(t, "green"))
+	stray, _ := in.expectWait("KAFKA_BROKERS is green instead of blue")
+	host, _ := os.Hostname()
+	fixture.Contains(t, in.command(1, "accept", "--yes"), "is the leader", "on host "+host, "PostgreSQL pid")
+
+	production.Stop(t)
+	in.write()
+	before := in.DB.Text(t, wholeState)
+	fixture.Await(t, "the metrics show no leader", func() bool { return strings.Contains(stray.Metrics(t), "\noutbox_led 0\n") })
+	if after := in.DB.Text(t, wholeState); after != before || in.DB.Text(t, pendingCount) != "1" {
+		t.Fatalf("the waiting relay has published, or changed the state from\n%s to\n%s", before, after)
+	}
+
+	in.command(0, "accept", "--yes")
+	in.await("0", pendingCount)
+	in.await("green", storedCluster)
+}
+
+func TestUpgradeAndRollbackNeedNoCommand(t *testing.T) {
+	t.Parallel()
+	in := install(t, "ROUTER_TOPIC={service}.events ROUTER_TOPIC_ALLOW={svc}.*")
+	release := fixture.Release(t, fixture.LatestRelease)
+	startRelease := func() *fixture.Binary { return fixture.Program(t, release, in.RelayEnviron(t), "run") }
+	current := startRelease()
+	replaceWith := func(next *fixture.Binary) {
+		next.Ready(t)
+		current.Stop(t)
+		current = next
+		in.write()
+		in.await("0", pendingCount)
+		logcheck.Absent(t, current.Log(), waits)
+	}
+
+	in.write()
+	in.await("0", pendingCount)
+	restore := in.set("ROUTER_HEADERS=id RELAY_ACCEPT=ROUTER_TOPIC_MAP")
+	replaceWith(in.Binary(t))
+	restore()
+	replaceWith(startRelease())
+	replaceWith(in.Binary(t)) // the release has led without ROUTER_HEADERS
+	current.Stop(t)
+	in.expectEachOnce()
+}
+
+func TestWaitingRelayReplacesALostSlot(t *testing.T) {
+	t.Parallel()
+	in := install(t, keep+" ROUTER_HEADERS=id")
+	first := in.start()
+	in.write()
+	in.awaitEvents()
+	first.Stop(t)
+
+	in.await("0", slotCount+" AND active")
+	in.DB.Exec(t, "SELECT pg_drop_replication_slot('"+in.Slot+"')")
+	in.set("ROUTER_HEADERS=")
+	in.awaitLog(in.Binary(t), waits, "WAL gap", "slot created")
+	in.await("1", slotCount)
+}
+
+func TestFirstStartComparesThePartitioner(t *testing.T) {
+	t.Parallel()
+	address := startCluster(t, "blue", kfake.SeedTopics(8, "shop.order"))
+	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+
+	for i := range 20 {
+		r := &kgo.Record{Topic: "shop.order", Key: fmt.Append(nil, i)}
+		r.Partition, _ = sink.CRC32.Partition(r.Key, 8)
+		if err := client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for name, proceed := range map[string]func(*installation, *fixture.Binary){
+		"corrected": func(in *installation, waiting *fixture.Binary) {
+			waiting.Stop(in.t)
+			in.set("KAFKA_PARTITIONER=crc32")
+			in.start()
+		},
+		"accepted": func(in *installation, _ *fixture.Binary) {
+			fixture.Contains(in.t, in.command(0, "accept", "--yes"), "only crc32 fits")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in := install(t, "RELAY_MODE=polling ROUTER_TOPIC=shop.{aggregate} KAFKA_BROKERS="+address)
+			in.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '', 'Created', '1')") // no sample counts this key
+			waiting := in.Binary(t)
+			in.awaitLog(waiting, waits, "set KAFKA_PARTITIONER=crc32")
+			fixture.Contains(t, in.command(1, "doctor"), "KAFKA_PARTITIONER=crc32")
+			in.await("1", pendingCount)
+
+			proceed(in, waiting)
+			in.await("0", pendingCount)
+		})
+	}
+}
+
+func TestAuditAfterAChangeOfTopics(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling ROUTER_TOPIC={service}.old")
+	in.publishOne()
+	in.set("ROUTER_TOPIC={service}.new")
+	relay := in.start()
+	in.await("t", "SELECT bool_or(snapshot LIKE '%{service}.new%') FROM walrelay_state")
+	in.write()
+	in.await("0", pendingCount)
+	relay.Stop(t)
+
+	out := in.command(0, "audit")
+	fixture.Contains(t, out, "1  on Kafka", "when the topics or the format changed")
+	logcheck.Absent(t, out, "To republish")
+	logcheck.Absent(t, in.command(1, "audit", "--event-id", in.DB.Text(t, "SELECT event_id FROM outbox ORDER BY id LIMIT 1")), "replay --event-id")
+
+	in.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Order', '42', 'Created', now())")
+	fixture.Contains(t, in.command(1, "audit"), "1  MISSING", "To republish")
+
+	in.set("ROUTER_TOPIC={service}.old")
+	logcheck.Absent(t, in.command(1, "audit"), "To republish")
+}
