@@ -25,7 +25,7 @@ const (
 // tablesSQL returns one row per column, for the named table or, if $2 is empty, for all tables
 // except partitions.
 const tablesSQL = `/* walrelay:inspect */
-SELECT n.nspname::text, c.relname::text, c.relkind::text, c.relpersistence = 'p', a.attname::text,
+SELECT n.nspname::text, c.relname::text, c.relkind::text, a.attname::text,
        format_type(CASE WHEN t.typtype = 'd' THEN t.typbasetype ELSE t.oid END, CASE WHEN t.typtype = 'd' THEN t.typtypmod ELSE a.atttypmod END),
        a.attnotnull, a.attidentity <> '', a.attgenerated <> '', coalesce(pg_get_expr(d.adbin, d.adrelid), ''),
        ARRAY(SELECT enumlabel::text FROM pg_enum e WHERE e.enumtypid IN (t.oid, t.typbasetype) ORDER BY enumsortorder),
@@ -53,17 +53,14 @@ WHERE i.indisvalid AND n.nspname <> 'information_schema' AND n.nspname NOT LIKE 
 // describe reads the catalog entries of one table, or of all tables if name is zero. With the
 // application's search_path, types and expressions are printed as its authors wrote them.
 func describe(ctx context.Context, conn *pgx.Conn, name outbox.Table) ([]guess.Table, error) {
-	rows, err := conn.Query(ctx, searchpath.WithUserPath(tablesSQL), name.Schema, name.Name)
-	if err != nil {
-		return nil, fmt.Errorf("read the catalog: %w", err)
-	}
+	rows, _ := conn.Query(ctx, searchpath.WithUserPath(tablesSQL), name.Schema, name.Name) // ForEachRow returns the error
 
 	var all []guess.Table
 	var t guess.Table
 	var c guess.Column
 	var labels, checks []string
-	_, err = pgx.ForEachRow(rows,
-		[]any{&t.Name.Schema, &t.Name.Name, &t.Kind, &t.Logged, &c.Name, &c.Type, &c.NotNull, &c.Identity, &c.Generated, &c.Default, &labels, &checks}, func() error {
+	_, err := pgx.ForEachRow(rows,
+		[]any{&t.Name.Schema, &t.Name.Name, &t.Kind, &c.Name, &c.Type, &c.NotNull, &c.Identity, &c.Generated, &c.Default, &labels, &checks}, func() error {
 			if len(all) == 0 || all[len(all)-1].Name != t.Name {
 				all = append(all, t)
 			}
@@ -98,14 +95,11 @@ func describe(ctx context.Context, conn *pgx.Conn, name outbox.Table) ([]guess.T
 }
 
 func readChecks(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []guess.Table) error {
-	rows, err := conn.Query(ctx, searchpath.WithUserPath(checksSQL), name.Schema, name.Name)
-	if err != nil {
-		return fmt.Errorf("read the constraints: %w", err)
-	}
+	rows, _ := conn.Query(ctx, searchpath.WithUserPath(checksSQL), name.Schema, name.Name) // ForEachRow returns the error
 
 	var owner outbox.Table
 	var check string
-	_, err = pgx.ForEachRow(rows, []any{&owner.Schema, &owner.Name, &check}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&owner.Schema, &owner.Name, &check}, func() error {
 		if at := slices.IndexFunc(all, func(t guess.Table) bool { return t.Name == owner }); at >= 0 {
 			all[at].Checks = append(all[at].Checks, check)
 		}
@@ -119,14 +113,11 @@ func readChecks(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []gu
 }
 
 func readIndexes(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []guess.Table) error {
-	rows, err := conn.Query(ctx, searchpath.WithUserPath(indexesSQL), name.Schema, name.Name)
-	if err != nil {
-		return fmt.Errorf("read the indexes: %w", err)
-	}
+	rows, _ := conn.Query(ctx, searchpath.WithUserPath(indexesSQL), name.Schema, name.Name) // ForEachRow returns the error
 
 	var owner outbox.Table
 	var i guess.Index
-	_, err = pgx.ForEachRow(rows, []any{&owner.Schema, &owner.Name, &i.Unique, &i.Primary, &i.Where, &i.Columns}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&owner.Schema, &owner.Name, &i.Unique, &i.Primary, &i.Where, &i.Columns}, func() error {
 		if at := slices.IndexFunc(all, func(t guess.Table) bool { return t.Name == owner }); at >= 0 {
 			index := i
 			index.Columns = slices.Clone(i.Columns)
@@ -143,40 +134,25 @@ func readIndexes(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []g
 
 // sample reads up to sampleRows rows and records their values in each column's Seen.
 func sample(ctx context.Context, conn *pgx.Conn, t *guess.Table) error {
-	list := ""
+	list := make([]string, len(t.Columns))
+	values := make([]*string, len(t.Columns))
+	into := make([]any, len(t.Columns))
 	for i, c := range t.Columns {
-		if i > 0 {
-			list += ", "
-		}
-		list += fmt.Sprintf("left(%s::text, %d)", pgx.Identifier{c.Name}.Sanitize(), sampleChars)
+		list[i] = fmt.Sprintf("left(%s::text, %d)", pgx.Identifier{c.Name}.Sanitize(), sampleChars)
+		into[i] = &values[i]
 	}
 
-	rows, err := conn.Query(ctx, fmt.Sprintf("/* walrelay:inspect-rows */ SELECT %s FROM %s LIMIT %d", list, t.Name.SQL(), sampleRows))
-	if err != nil {
-		return fmt.Errorf("sample the rows of %s: %w", t.Name, err)
-	}
-	defer rows.Close()
-
-	for rows.Next() {
-		values := make([]*string, len(t.Columns))
-		into := make([]any, len(values))
-		for i := range values {
-			into[i] = &values[i]
-		}
-
-		if err := rows.Scan(into...); err != nil {
-			return fmt.Errorf("sample the rows of %s: %w", t.Name, err)
-		}
-
+	sql := fmt.Sprintf("/* walrelay:inspect-rows */ SELECT %s FROM %s LIMIT %d", strings.Join(list, ", "), t.Name.SQL(), sampleRows)
+	rows, _ := conn.Query(ctx, sql) // ForEachRow returns the error
+	_, err := pgx.ForEachRow(rows, into, func() error {
 		for i, v := range values {
 			addSample(&t.Columns[i], v)
 		}
-	}
-
-	if err := rows.Err(); err != nil {
+		return nil
+	})
+	if err != nil {
 		return fmt.Errorf("sample the rows of %s: %w", t.Name, err)
 	}
-
 	return nil
 }
 

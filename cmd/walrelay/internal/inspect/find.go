@@ -113,20 +113,17 @@ func sameColumns(all []Candidate) (groups [][]Candidate) {
 // find resolves a table name. Schema and quotes are optional, and case is ignored if the result is
 // unambiguous.
 func find(ctx context.Context, conn *pgx.Conn, input string) (outbox.Table, error) {
-	rows, err := conn.Query(ctx, `/* walrelay:inspect-names */
+	bare := strings.ReplaceAll(input, `"`, "")
+	rows, _ := conn.Query(ctx, `/* walrelay:inspect-names */
 SELECT n.nspname::text, c.relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND (lower(c.relname) = lower($1) OR lower(n.nspname || '.' || c.relname) = lower($1))
-ORDER BY n.nspname <> 'public', 1, 2`, strings.ReplaceAll(input, `"`, ""))
-	if err != nil {
-		return outbox.Table{}, fmt.Errorf("look for the table: %w", err)
-	}
+ORDER BY n.nspname <> 'public', 1, 2`, bare) // CollectRows returns the error
 
 	found, err := pgx.CollectRows(rows, pgx.RowToStructByPos[outbox.Table])
 	if err != nil {
 		return outbox.Table{}, fmt.Errorf("look for the table: %w", err)
 	}
 
-	bare := strings.ReplaceAll(input, `"`, "")
 	exact := slices.DeleteFunc(slices.Clone(found), func(t outbox.Table) bool { return t.Name != bare && t.String() != bare })
 	switch {
 	case len(found) == 0:

@@ -90,18 +90,13 @@ CROSS JOIN LATERAL (SELECT %s AS large OFFSET 0) l`,
 
 // routeRow returns the row's record, or one that says why the row has none.
 func routeRow(rows *decoder.Rows, route *router.Router, values [][]byte, large bool) Record {
-	var rec router.Record
 	ev, err := rows.Row(values, large)
 	if err != nil {
-		return record(&rec, err)
+		return Record{Refused: err.Error()}
 	}
 
-	err = route.Route(ev, &rec)
-	return record(&rec, err)
-}
-
-func record(rec *router.Record, err error) Record {
-	if err != nil {
+	var rec router.Record
+	if err := route.Route(ev, &rec); err != nil {
 		return Record{Refused: err.Error()}
 	}
 

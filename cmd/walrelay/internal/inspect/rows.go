@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/postgres"
@@ -89,8 +87,7 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 		return nil
 	})
 
-	var refused *pgconn.PgError
-	if errors.As(err, &refused) && refused.Code == pgerrcode.QueryCanceled {
+	if postgres.HasCode(err, pgerrcode.QueryCanceled) {
 		r.Rows = nil
 		r.Uncounted = sql
 		return nil

@@ -1,6 +1,7 @@
 package guess
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -81,9 +82,6 @@ type guesser struct {
 func Of(t Table) Guess {
 	g := &guesser{table: &t, library: t.library(), roles: map[Role]columnPath{}, findings: map[string]*Finding{}}
 	g.result.Table = t.Name
-	if g.library == nil {
-		g.library = new(library)
-	}
 
 	g.result.Library = g.library.name
 	g.result.Columns = make([]Finding, len(t.Columns))
@@ -105,10 +103,7 @@ func Of(t Table) Guess {
 	g.rejectUniqueKey()
 	g.mapStream()
 
-	g.result.Refused = g.library.refused
-	if g.result.Refused == "" {
-		g.result.Refused = t.refusal(g.roles[Payload].column)
-	}
+	g.result.Refused = cmp.Or(g.library.refused, t.refusal(g.roles[Payload].column))
 	if g.result.Refused == "" && g.isWatermillForwarder() {
 		g.result.Refused = "the payload is the envelope of Watermill's forwarder, with the topic and the base64-encoded message inside: consumers could not read it"
 	}

@@ -23,10 +23,6 @@ type columnPath struct{ column, fields string }
 func (p columnPath) path() string { return p.column + p.fields }
 
 func libraries() []library {
-	const (
-		deletes = "delete"
-		keeps   = "keep"
-	)
 	return []library{
 		{name: "DotNetCore.CAP", columns: "version name content retries added expiresat statusname",
 			roles: map[Role]columnPath{
@@ -41,16 +37,16 @@ func libraries() []library {
 			roles:   map[Role]columnPath{PartitionKey: {"options", ".key"}, AggregateID: {"eventkey", ""}, Headers: {"options", ".headers"}, AggregateType: {}},
 			pending: []Condition{{"status", "0"}}, published: &Condition{"status", "2"}},
 		{name: "Symfony Messenger", columns: "body headers queuename createdat availableat deliveredat",
-			roles: map[Role]columnPath{PublishedAt: {}, EventType: {}}, afterPublish: deletes,
+			roles: map[Role]columnPath{PublishedAt: {}, EventType: {}}, afterPublish: "delete",
 			warnings: []string{"delivered_at is a consumer's lease. It does not mean that the row was published."}},
 		{name: "MassTransit", columns: "sequencenumber enqueuetime senttime messageid contenttype messagetype body destinationaddress outboxid",
-			roles: map[Role]columnPath{PublishedAt: {}, CreatedAt: {"senttime", ""}, Topic: {}}, afterPublish: deletes},
-		{name: "ABP Framework", columns: "extraproperties eventname eventdata creationtime", afterPublish: deletes},
-		{name: "Axon Framework", columns: "globalindex eventidentifier payload payloadtype aggregateidentifier sequencenumber", afterPublish: keeps},
-		{name: "Rails Event Store", columns: "eventid eventtype metadata data createdat validat", roles: map[Role]columnPath{PublishedAt: {}}, afterPublish: keeps},
-		{name: "Watermill", columns: "offset uuid createdat payload metadata transactionid", afterPublish: keeps,
+			roles: map[Role]columnPath{PublishedAt: {}, CreatedAt: {"senttime", ""}, Topic: {}}, afterPublish: "delete"},
+		{name: "ABP Framework", columns: "extraproperties eventname eventdata creationtime", afterPublish: "delete"},
+		{name: "Axon Framework", columns: "globalindex eventidentifier payload payloadtype aggregateidentifier sequencenumber", afterPublish: "keep"},
+		{name: "Rails Event Store", columns: "eventid eventtype metadata data createdat validat", roles: map[Role]columnPath{PublishedAt: {}}, afterPublish: "keep"},
+		{name: "Watermill", columns: "offset uuid createdat payload metadata transactionid", afterPublish: "keep",
 			warnings: []string{"Watermill uses one table per topic: run one relay for each."}},
-		{name: "Debezium's outbox event router", columns: "id aggregatetype aggregateid type payload", afterPublish: deletes, format: "debezium"},
+		{name: "Debezium's outbox event router", columns: "id aggregatetype aggregateid type payload", afterPublish: "delete", format: "debezium"},
 		{name: "eShop's IntegrationEventLog", columns: "eventid eventtypename state timessent creationtime content",
 			pending: []Condition{{"state", "0"}}, published: &Condition{"state", "2"}},
 
@@ -76,12 +72,12 @@ func libraries() []library {
 	}
 }
 
-// library returns the first library whose columns the table has, or nil.
+// library returns the first library whose columns the table has, or one without a name.
 func (t *Table) library() *library {
 	for _, l := range libraries() {
 		if t.has(strings.Fields(l.columns)...) {
 			return &l
 		}
 	}
-	return nil
+	return new(library)
 }

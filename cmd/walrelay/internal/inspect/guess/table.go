@@ -3,6 +3,7 @@
 package guess
 
 import (
+	"slices"
 	"strings"
 
 	"walrelay/outbox"
@@ -12,7 +13,6 @@ import (
 type Table struct {
 	Name    outbox.Table
 	Kind    string // relkind: r, p (partitioned), v, m, f
-	Logged  bool   // not UNLOGGED
 	Columns []Column
 	Indexes []Index
 	Checks  []string // multi-column CHECK constraints
@@ -74,8 +74,6 @@ func (c Column) class() class {
 		return json
 	case "bytea":
 		return binary
-	case "timestamp", "timestamp with time zone", "timestamp without time zone":
-		return timestamp
 	case "boolean":
 		return boolean
 	}
@@ -91,12 +89,7 @@ func (c Column) class() class {
 }
 
 func (c Column) is(classes ...class) bool {
-	for _, one := range classes {
-		if c.class() == one {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(classes, c.class())
 }
 
 // IsTimestamp reports whether the named column has a timestamp type.
@@ -172,24 +165,13 @@ func (t *Table) unique(name string) bool {
 		if len(i.Columns) == 1 && i.Columns[0] == name {
 			return true
 		}
-		if t.Kind != "p" || !c.isSequence() && c.class() != uuid {
-			continue
-		}
-
-		for _, one := range i.Columns {
-			if one == name {
-				return true
-			}
+		if t.Kind == "p" && (c.isSequence() || c.is(uuid)) && slices.Contains(i.Columns, name) {
+			return true
 		}
 	}
 	return false
 }
 
 func (t *Table) primary(name string) bool {
-	for _, i := range t.Indexes {
-		if i.Primary && len(i.Columns) == 1 && i.Columns[0] == name {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(t.Indexes, func(i Index) bool { return i.Primary && slices.Equal(i.Columns, []string{name}) })
 }

@@ -15,7 +15,7 @@ import (
 // for a space. seen= lists one sampled value per row.
 func describe(t *testing.T, name string, lines ...string) Table {
 	t.Helper()
-	table := Table{Name: outbox.Table{Schema: "public", Name: name}, Kind: "r", Logged: true}
+	table := Table{Name: outbox.Table{Schema: "public", Name: name}, Kind: "r"}
 	for _, line := range lines {
 		before, after, _ := strings.Cut(line, " | ")
 		column, kind, ok := strings.Cut(before, " ")

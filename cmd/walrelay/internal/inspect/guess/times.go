@@ -2,6 +2,7 @@ package guess
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -62,10 +63,5 @@ func (g *guesser) mapIndexedTime() {
 // hasNullIndex reports whether an index predicate contains "column IS NULL".
 func (t *Table) hasNullIndex(column string) bool {
 	condition := regexp.MustCompile(`(?:^|\()"?` + regexp.QuoteMeta(column) + `"? IS NULL`)
-	for _, i := range t.Indexes {
-		if condition.MatchString(i.Where) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(t.Indexes, func(i Index) bool { return condition.MatchString(i.Where) })
 }
