@@ -19,7 +19,7 @@ const skewWarning = time.Minute
 
 // Observe updates the offset from a server time that was read between before and after.
 func (c *Clock) Observe(log *slog.Logger, before, server, after time.Time) {
-	off := minOffset(before, server, after)
+	off := MinOffset(before, server, after)
 	c.offset.Store(int64(off))
 
 	switch skewed := off.Abs() >= skewWarning; {
@@ -36,8 +36,8 @@ func (c *Clock) Since(then time.Time) time.Duration {
 	return max(0, time.Since(then)+time.Duration(c.offset.Load()))
 }
 
-// minOffset returns the smallest offset that is consistent with the round trip.
-func minOffset(before, server, after time.Time) time.Duration {
+// MinOffset returns the smallest offset that is consistent with the round trip.
+func MinOffset(before, server, after time.Time) time.Duration {
 	switch {
 	case server.Before(before):
 		return server.Sub(before)

@@ -27,7 +27,7 @@ func (d *database) checkLastSettings(ctx context.Context) {
 	}
 
 	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
-	if sqlState(err) == pgerrcode.ReadOnlySQLTransaction { // reading the state of a renamed table writes, which only doctor's session cannot
+	if postgres.HasCode(err, pgerrcode.ReadOnlySQLTransaction) { // reading the state of a renamed table writes, which only doctor's session cannot
 		err = nil
 	}
 	if d.acceptsChange(err) && leavesKeep {

@@ -3,6 +3,8 @@ package doctor
 import (
 	"fmt"
 	"time"
+
+	"walrelay/postgres"
 )
 
 // maxClockSkew is the clock difference that causes a warning. Tokens can expire within minutes, and
@@ -11,15 +13,7 @@ const maxClockSkew = 30 * time.Second
 
 // clock checks that a server's time lies between the local times of the request and the response.
 func (c *checker) clock(of string, sent, server, answered time.Time) {
-	var off time.Duration
-	switch {
-	case server.Before(sent):
-		off = server.Sub(sent)
-	case server.After(answered):
-		off = server.Sub(answered)
-	}
-
-	if off.Abs() >= maxClockSkew {
+	if postgres.MinOffset(sent, server, answered).Abs() >= maxClockSkew {
 		c.warn("clock", fmt.Sprintf("clock skew: %s reports %s, but this machine's time is %s",
 			of, server.UTC().Format(time.RFC3339), answered.UTC().Format(time.RFC3339)), do("synchronize the clocks (NTP)"))
 		return

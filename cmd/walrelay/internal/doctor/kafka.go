@@ -20,6 +20,7 @@ import (
 	"walrelay/internal/timing"
 	"walrelay/relay"
 	"walrelay/router"
+	"walrelay/runner/status"
 	"walrelay/sink/clusterid"
 	"walrelay/sink/kafkameta"
 )
@@ -116,7 +117,7 @@ func (c *cluster) checkTopics(ctx context.Context, routes routes) *recordSample 
 
 // exampleRoutes returns an example topic for use if the outbox could not be read.
 func (c *checker) exampleRoutes() routes {
-	name := databaseName(c.cfg.Database.URL)
+	name, _ := status.DatabaseOf(c.cfg.Database.URL)
 	if r, err := router.New(c.cfg.Router, name); err == nil {
 		return guess(r)
 	}

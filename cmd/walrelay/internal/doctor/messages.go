@@ -34,8 +34,7 @@ func (d *database) checkMessages(ctx context.Context) {
 		err = admission.CheckPrefix(ctx, d.conn, &d.outbox, d.server)
 	}
 	if err != nil {
-		text, fix := explain(err)
-		d.fail("messages", text, fix...)
+		d.failWith("messages", err)
 	}
 	if err != nil || prefix == "" {
 		return

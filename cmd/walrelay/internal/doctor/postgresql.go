@@ -48,16 +48,14 @@ func (c *checker) postgresql(ctx context.Context) routes {
 	d := &database{checker: c, outbox: *outbox, router: router}
 	d.conn, err = postgres.Connect(ctx, outbox.Database, 0)
 	if err != nil {
-		text, fix := explain(err)
-		c.fail("connection", text, fix...)
+		c.failWith("connection", err)
 		c.skip("the rest", "requires a connection to PostgreSQL")
 		return routes{}
 	}
 	defer d.conn.Close(context.WithoutCancel(ctx))
 
 	if err := d.load(ctx); err != nil {
-		text, fix := explain(err)
-		c.fail("server", text, fix...)
+		c.failWith("server", err)
 		c.skip("the rest", "requires a supported server")
 		return routes{}
 	}
@@ -189,6 +187,18 @@ func (d *database) checkServer(ctx context.Context) {
 	d.clock("PostgreSQL", sent, clock, answered)
 }
 
+// failWith is fail for an error, which may include its fix.
+func (c *checker) failWith(check string, err error) {
+	text, fix := explain(err)
+	c.fail(check, text, fix...)
+}
+
+// noWALWith is noWAL for an error, which may include its fix.
+func (d *database) noWALWith(check string, err error) {
+	text, fix := explain(err)
+	d.noWAL(check, text, fix...)
+}
+
 // explain splits an error into its description and its fix.
 func explain(err error) (text string, fix []Step) {
 	reason := ""
@@ -225,13 +235,4 @@ func fixSteps(remedy string) (steps []Step) {
 		}
 	}
 	return steps
-}
-
-// databaseName returns the database of a connection URL, or "" if the URL is invalid.
-func databaseName(url string) string {
-	cfg, err := postgres.ParseURL(url)
-	if err != nil {
-		return ""
-	}
-	return (&table.Outbox{Database: cfg}).DatabaseName()
 }

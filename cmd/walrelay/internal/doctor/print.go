@@ -145,16 +145,11 @@ func (fs *findingsPrinter) Summary() (err error) {
 
 func tally(failed, warned int) string {
 	var parts []string
-	for _, c := range []struct {
-		n         int
-		one, many string
-	}{{failed, "failure", "failures"}, {warned, "warning", "warnings"}} {
-		switch {
-		case c.n == 1:
-			parts = append(parts, "1 "+c.one)
-		case c.n > 1:
-			parts = append(parts, fmt.Sprintf("%d %s", c.n, c.many))
-		}
+	if failed > 0 {
+		parts = append(parts, printer.Count(failed, "failure"))
+	}
+	if warned > 0 {
+		parts = append(parts, printer.Count(warned, "warning"))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -2,12 +2,10 @@ package doctor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
@@ -107,8 +105,7 @@ func (d *database) checkPublication(ctx context.Context) {
 
 	// Also run the relay's own check, so that doctor never passes what the relay rejects.
 	if err := d.slots.CheckPublication(ctx, d.conn, status, d.server); err != nil && problems == 0 {
-		text, fix := explain(err)
-		d.noWAL(check, text, fix...)
+		d.noWALWith(check, err)
 		problems++
 	}
 
@@ -176,17 +173,9 @@ func (d *database) predatesPublication(ctx context.Context, shows state.Shows) b
 			d.cfg.Replication.Slot, postgres.Ident(d.cfg.Replication.Publication), changes)
 		return err
 	})
-	if err != nil && sqlState(err) != pgerrcode.UndefinedObject {
+	if err != nil && !postgres.HasCode(err, pgerrcode.UndefinedObject) {
 		d.skip("slot", "cannot verify that the slot decodes with a publication that changed after it: "+err.Error())
 	}
 
-	return sqlState(err) == pgerrcode.UndefinedObject
-}
-
-// sqlState returns the SQLSTATE of a server error, or "" for any other error.
-func sqlState(err error) string {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return pg.Code
-	}
-	return ""
+	return postgres.HasCode(err, pgerrcode.UndefinedObject)
 }

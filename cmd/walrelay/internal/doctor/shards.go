@@ -3,8 +3,10 @@ package doctor
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"walrelay/postgres/shard"
+	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/relay"
 )
@@ -27,12 +29,8 @@ func (d *database) loadShards(ctx context.Context) error {
 
 // hasOnlyNewShards reports whether RELAY_SHARDS is above 1, and no shard has had a leader.
 func (d *database) hasOnlyNewShards(ctx context.Context) bool {
-	for _, m := range d.shards {
-		if state.For(m.Outbox).HadLeader(ctx, d.conn, d.server) {
-			return false
-		}
-	}
-	return len(d.shards) > 0
+	hadLeader := func(m *slot.Manager) bool { return state.For(m.Outbox).HadLeader(ctx, d.conn, d.server) }
+	return len(d.shards) > 0 && !slices.ContainsFunc(d.shards, hadLeader)
 }
 
 // checkSharding compares RELAY_SHARDS with the table, and reports whether the relay would publish. It is
@@ -51,8 +49,7 @@ func (d *database) checkSharding(ctx context.Context) bool {
 		}
 	}
 	if err != nil {
-		text, fix := explain(err)
-		d.fail(check, text, fix...)
+		d.failWith(check, err)
 		return false
 	}
 
@@ -122,8 +119,7 @@ func (d *database) checkShards(ctx context.Context, canDecode bool) {
 func (d *database) checkShardPublication(ctx context.Context) {
 	const check = "publication"
 	if err := d.outbox.CheckRowFilters(d.server); err != nil {
-		text, fix := explain(err)
-		d.noWAL(check, text, fix...)
+		d.noWALWith(check, err)
 		return
 	}
 
@@ -133,8 +129,7 @@ func (d *database) checkShardPublication(ctx context.Context) {
 	}
 
 	if err := d.slots.CheckPublication(ctx, d.conn, d.status, d.server); err != nil {
-		text, fix := explain(err)
-		d.noWAL(check, text, fix...)
+		d.noWALWith(check, err)
 		return
 	}
 	d.ok(check, "%q publishes the inserts of shard %v", d.cfg.Replication.Publication, d.outbox.Shard)

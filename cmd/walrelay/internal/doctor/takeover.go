@@ -38,8 +38,7 @@ func (d *database) checkFirstStream(ctx context.Context) {
 		d.warn("snapshot", "the initial snapshot requires a writable walrelay_state", d.migrate(ctx)...)
 	default:
 		if err := d.outbox.CheckInitialSnapshot(ctx, d.conn, d.server); err != nil {
-			text, fix := explain(err)
-			d.fail("snapshot", text, fix...)
+			d.failWith("snapshot", err)
 			return
 		}
 		d.ok("snapshot", "the relay will publish the existing rows before it streams")

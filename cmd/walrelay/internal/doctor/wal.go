@@ -79,8 +79,7 @@ func (d *database) checkDecoding(ctx context.Context) bool {
 
 	d.checkWALLimit(r)
 	if err := slot.CheckStandbys(slot.Status{Standbys: r.standbys}); err != nil {
-		text, fix := explain(err)
-		d.noWAL("standbys", text, fix...)
+		d.noWALWith("standbys", err)
 		ok = false
 	} else {
 		d.ok("standbys", "the relay would not become a synchronous standby")
@@ -95,8 +94,7 @@ func (d *database) checkReplication(ctx context.Context, r capacity) bool {
 	const check = "replication"
 	if r.active {
 		if err := postgres.CheckNotPgpool(ctx, d.conn.PgConn()); err != nil {
-			text, fix := explain(err)
-			d.noWAL(check, text, fix...)
+			d.noWALWith(check, err)
 			return false
 		}
 		d.ok(check, "the slot is active; %d of %d walsenders in use", r.senders, r.maxSenders)
@@ -125,8 +123,7 @@ func (d *database) checkReplication(ctx context.Context, r capacity) bool {
 	case answered && pg.Code == pgerrcode.SyntaxError:
 		d.noWAL(check, "replication commands are rejected, probably because of a connection pooler or proxy", do("point DATABASE_URL directly at PostgreSQL"))
 	default:
-		text, fix := explain(err)
-		d.noWAL(check, text, fix...)
+		d.noWALWith(check, err)
 	}
 
 	return false
