@@ -158,11 +158,11 @@ func TestHTML(t *testing.T) {
 
 func TestParseID(t *testing.T) {
 	want := outbox.EventID{1, 2, 3, 255}
-	if id, ok := parseID([]byte(want.String())); !ok || id != want {
+	if id, ok := outbox.ParseEventID([]byte(want.String())); !ok || id != want {
 		t.Errorf("%v %v", id, ok)
 	}
 	for _, text := range []string{"", "nonsense", strings.Repeat("x", 36), strings.Repeat("0", 36)} {
-		if _, ok := parseID([]byte(text)); ok {
+		if _, ok := outbox.ParseEventID([]byte(text)); ok {
 			t.Errorf("%q was read as an id", text)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"walrelay/internal/timing"
 )
 
 // Cost is the database work per event. Transactions and WAL include other clients' activity.
@@ -35,7 +37,7 @@ const statsFlushTime = 500 * time.Millisecond
 
 // costSince returns the increase of the counters per event.
 func (m *measurement) costSince(ctx context.Context, before counters) (Cost, error) {
-	if err := sleepUntil(ctx, time.Now().Add(statsFlushTime)); err != nil {
+	if err := timing.Sleep(ctx, statsFlushTime); err != nil {
 		return Cost{}, err
 	}
 

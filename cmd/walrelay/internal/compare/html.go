@@ -101,7 +101,7 @@ func (r *Report) costs() string {
 	for _, m := range append([]Result{r.Baseline}, r.Modes...) {
 		c := m.Cost
 		out.WriteString(markup("<tr><td>%s</td><td>%.2f</td><td>%.2f</td><td>%.2f</td><td>%.0f</td><td>%s</td><td>%s</td><td>%s</td></tr>\n",
-			m.Mode, c.Transactions, c.Updated, c.Dead, c.WAL, formatNonZero("%.0f", m.CPU), formatNonZero("%.0f", m.MiB()), formatNonZero("%.0f", m.Rate)))
+			m.Mode, c.Transactions, c.Updated, c.Dead, c.WAL, formatNonZero(m.CPU), formatNonZero(m.MiB()), formatNonZero(m.Rate)))
 	}
 	return out.String()
 }

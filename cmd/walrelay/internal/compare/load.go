@@ -1,10 +1,8 @@
 package compare
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -14,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/internal/timing"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/sink/seeds"
@@ -43,7 +42,8 @@ func (m *measurement) write(ctx context.Context, began time.Time, length time.Du
 					return nil
 				}
 
-				if err := sleepUntil(ctx, began.Add(time.Duration(float64(i)/rate*float64(time.Second)))); err != nil {
+				due := began.Add(time.Duration(float64(i) / rate * float64(time.Second)))
+				if err := timing.Sleep(ctx, time.Until(due)); err != nil {
 					return err
 				}
 				if err := m.commit(ctx, conn, int(i)); err != nil {
@@ -100,7 +100,7 @@ func (m *measurement) consume(ctx context.Context) error {
 		for r := range fetches.RecordsAll() {
 			for _, h := range r.Headers {
 				if h.Key == "event_id" {
-					if id, ok := parseID(h.Value); ok {
+					if id, ok := outbox.ParseEventID(h.Value); ok {
 						m.journal.note(id, consumed, at)
 					}
 				}
@@ -109,27 +109,4 @@ func (m *measurement) consume(ctx context.Context) error {
 	}
 
 	return nil
-}
-
-// parseID reads a uuid as PostgreSQL prints it.
-func parseID(text []byte) (id outbox.EventID, ok bool) {
-	digits := bytes.ReplaceAll(text, []byte("-"), nil)
-	if len(digits) != 2*len(id) {
-		return id, false
-	}
-	_, err := hex.Decode(id[:], digits)
-	return id, err == nil
-}
-
-// sleepUntil returns at the given time or when ctx is done.
-func sleepUntil(ctx context.Context, at time.Time) error {
-	timer := time.NewTimer(time.Until(at))
-	defer timer.Stop()
-
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-timer.C:
-		return nil
-	}
 }

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/internal/localdev/child"
+	"walrelay/internal/timing"
 	"walrelay/migrations"
 	"walrelay/outbox"
 	"walrelay/postgres"
@@ -357,7 +358,7 @@ func (m *measurement) warm(ctx context.Context, p *child.Process) error {
 		if err := m.commit(ctx, conn, 0); err != nil {
 			return err
 		}
-		if err := sleepUntil(ctx, time.Now().Add(20*time.Millisecond)); err != nil {
+		if err := timing.Sleep(ctx, 20*time.Millisecond); err != nil {
 			return err
 		}
 	}

@@ -74,10 +74,9 @@ func (r *Result) fill(j *journal, from time.Time) {
 		if i == 0 {
 			r.total = h
 		}
-		ms := func(us int64) float64 { return float64(us) / 1000 }
 		r.Spans = append(r.Spans, Spread{
-			Name: spans[i].name, N: h.TotalCount(), Max: ms(h.Max()),
-			P50: ms(h.ValueAtPercentile(50)), P90: ms(h.ValueAtPercentile(90)), P99: ms(h.ValueAtPercentile(99)), P999: ms(h.ValueAtPercentile(99.9)),
+			Name: spans[i].name, N: h.TotalCount(), Max: ms64(h.Max()),
+			P50: ms64(h.ValueAtPercentile(50)), P90: ms64(h.ValueAtPercentile(90)), P99: ms64(h.ValueAtPercentile(99)), P999: ms64(h.ValueAtPercentile(99.9)),
 		})
 	}
 }
@@ -134,7 +133,7 @@ func (r *Report) Text(out io.Writer) error {
 	for _, m := range append([]Result{r.Baseline}, r.Modes...) {
 		c := m.Cost
 		fmt.Fprintf(w, "%-16s %13.2f %8.2f %11.2f %7.0f %10s %9s %9s\n",
-			m.Mode, c.Transactions, c.Updated, c.Dead, c.WAL, formatNonZero("%.0f", m.CPU), formatNonZero("%.0f", m.MiB()), formatNonZero("%.0f", m.Rate))
+			m.Mode, c.Transactions, c.Updated, c.Dead, c.WAL, formatNonZero(m.CPU), formatNonZero(m.MiB()), formatNonZero(m.Rate))
 	}
 
 	fmt.Fprintln(w, "CPU and RSS are for the relay. Transactions and WAL include the writers and any other activity.")
@@ -162,11 +161,11 @@ func (r *Report) cells(format string, s Spread) string {
 // MiB returns the relay's peak RSS in MiB.
 func (r Result) MiB() float64 { return float64(r.Peak) / (1 << 20) }
 
-func formatNonZero(format string, v float64) string {
+func formatNonZero(v float64) string {
 	if v == 0 {
 		return "–"
 	}
-	return fmt.Sprintf(format, v)
+	return fmt.Sprintf("%.0f", v)
 }
 
 // ms formats v with about three significant digits.

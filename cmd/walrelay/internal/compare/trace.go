@@ -40,8 +40,7 @@ func (t *traceWriter) Run(done <-chan struct{}) error {
 	ticker := time.NewTicker(flushInterval)
 	defer ticker.Stop()
 
-	for {
-		ended := false
+	for ended := false; !ended; {
 		select {
 		case <-done:
 			ended = true
@@ -54,10 +53,8 @@ func (t *traceWriter) Run(done <-chan struct{}) error {
 		if err != nil {
 			return err
 		}
-		if ended {
-			return nil
-		}
 	}
+	return nil
 }
 
 // Received records that an event was passed to the Kafka client.

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/config"
+	"walrelay/internal/timing"
 	"walrelay/outbox"
 	"walrelay/router"
 )
@@ -104,10 +105,7 @@ func (s *shop) run(ctx context.Context, d time.Duration) error {
 		}
 
 		next = next.Add(time.Duration(float64(n) / s.rate * float64(time.Second)))
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Until(next)):
-		}
+		_ = timing.Sleep(ctx, time.Until(next)) // the loop checks ctx
 	}
 
 	return nil
