@@ -189,7 +189,7 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 	defer stop()
 
 	err = f.replay(ctx, cmd, cfg, r, log, line)
-	if _, invalid := errors.AsType[*FilterError](err); invalid {
+	if _, invalid := errors.AsType[*cli.UsageError](err); invalid {
 		return cli.Usagef("%w\nsee: %s --help", err, cmd.CommandPath())
 	}
 

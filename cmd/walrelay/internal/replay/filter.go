@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/postgres"
 )
@@ -26,16 +27,6 @@ type Filter struct {
 	EventType     string
 	Since         time.Time // inclusive bound on created_at
 	Until         time.Time // exclusive bound on created_at
-}
-
-// A FilterError reports a filter that is invalid for this table.
-type FilterError struct{ err error }
-
-func (e *FilterError) Error() string { return e.err.Error() }
-func (e *FilterError) Unwrap() error { return e.err }
-
-func filterError(format string, args ...any) error {
-	return &FilterError{fmt.Errorf(format, args...)}
 }
 
 // conditions translates the filter into SQL conditions on the alias t, split as reader.Selection
@@ -95,11 +86,11 @@ func (f *Filter) conditions(ctx context.Context, rd *reader.Reader) (selective, 
 	return strings.Join(indexed, " and "), strings.Join(all, " and "), nil
 }
 
-// checkValue returns a FilterError if PostgreSQL cannot evaluate a typed literal.
+// checkValue returns a usage error if PostgreSQL cannot evaluate a typed literal.
 func checkValue(ctx context.Context, rd *reader.Reader, flag, value string) error {
 	_, err := rd.Conn.PgConn().Exec(ctx, "/* walrelay:value */ select "+value).ReadAll()
 	if pg, _ := errors.AsType[*pgconn.PgError](err); postgres.IsInvalidValue(err) {
-		return filterError("--%s: %s", flag, pg.Message)
+		return cli.Usagef("--%s: %s", flag, pg.Message)
 	}
 	return rd.ReadError(err)
 }
@@ -116,7 +107,7 @@ func (r Rows) conditions(ctx context.Context, rd *reader.Reader) (all []string, 
 		if rd.Server.Model.OrderedByID() {
 			numbers[i], err = strconv.ParseInt(bound.id, 10, 64)
 			if err != nil {
-				return nil, filterError("--%s: %q is not an integer, but table %s has integer row ids", bound.flag, bound.id, rd.Outbox.Table)
+				return nil, cli.Usagef("--%s: %q is not an integer, but table %s has integer row ids", bound.flag, bound.id, rd.Outbox.Table)
 			}
 			all = append(all, fmt.Sprintf("t.%s %s %d", rd.ID, bound.operator, numbers[i]))
 			continue
@@ -134,7 +125,7 @@ func (r Rows) conditions(ctx context.Context, rd *reader.Reader) (all []string, 
 			return nil, rd.ReadError(err)
 		}
 		if !exists {
-			return nil, filterError("--%s: table %s has no row with the id %q", bound.flag, rd.Outbox.Table, bound.id)
+			return nil, cli.Usagef("--%s: table %s has no row with the id %q", bound.flag, rd.Outbox.Table, bound.id)
 		}
 
 		all = append(all, fmt.Sprintf("(%s) %s (select %s from %s b where %s order by 1 limit 1)",
@@ -142,7 +133,7 @@ func (r Rows) conditions(ctx context.Context, rd *reader.Reader) (all []string, 
 	}
 
 	if r.From != "" && r.To != "" && numbers[0] > numbers[1] {
-		return nil, filterError("--from-id is greater than --to-id")
+		return nil, cli.Usagef("--from-id is greater than --to-id")
 	}
 
 	return all, nil

@@ -1,7 +1,6 @@
 package replay
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -38,11 +37,7 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 			}
 			defer r.Close()
 
-			s, err := r.Survey(ctx)
-			if _, invalid := errors.AsType[*FilterError](err); invalid {
-				err = &cli.UsageError{Err: err}
-			}
-			return s, err
+			return r.Survey(ctx)
 		}, func(p config.Pipeline, s *Survey) {
 			if s.Published+s.Unpublished == 0 {
 				return
