@@ -4,8 +4,7 @@ package fleet
 
 import (
 	"context"
-
-	"golang.org/x/sync/errgroup"
+	"sync"
 )
 
 // Workers is how many tables are handled at a time. Each uses one PostgreSQL connection.
@@ -28,9 +27,9 @@ func Each[Item, Result any](ctx context.Context, items []Item, do func(Item) (Re
 	}
 
 	close(next)
-	var group errgroup.Group
+	var group sync.WaitGroup
 	for range Workers {
-		group.Go(func() error {
+		group.Go(func() {
 			for i := range next {
 				o := outcome{err: ctx.Err()}
 				if o.err == nil {
@@ -38,7 +37,6 @@ func Each[Item, Result any](ctx context.Context, items []Item, do func(Item) (Re
 				}
 				outcomes[i] <- o
 			}
-			return nil
 		})
 	}
 
@@ -46,5 +44,5 @@ func Each[Item, Result any](ctx context.Context, items []Item, do func(Item) (Re
 		o := <-outcomes[i]
 		done(item, o.result, o.err)
 	}
-	_ = group.Wait() // done has received every error
+	group.Wait()
 }

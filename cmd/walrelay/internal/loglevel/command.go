@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -108,10 +110,5 @@ func checkLocal(s status.Report) error {
 
 // rank returns the index of a level in cli.Levels, or -1.
 func rank(name string) int {
-	for i, l := range cli.Levels {
-		if strings.EqualFold(l.String(), name) {
-			return i
-		}
-	}
-	return -1
+	return slices.IndexFunc(cli.Levels, func(l slog.Level) bool { return strings.EqualFold(l.String(), name) })
 }

@@ -11,8 +11,8 @@ import (
 	"walrelay/postgres"
 )
 
-// terminalWidth is the assumed width of a terminal.
-const terminalWidth = 80
+// Screen is the maximum line width, and the assumed width of a terminal.
+const Screen = 80
 
 // IsTerminal reports whether stream is interactive.
 func IsTerminal(stream any) bool { return term.IsTerminal(descriptor(stream)) }
@@ -61,7 +61,7 @@ func foldProse(to io.Writer, text string, at, indent int) string {
 		n := utf8.RuneCountInString(word)
 		switch {
 		case i == 0:
-		case at+1+n > terminalWidth:
+		case at+1+n > Screen:
 			out.WriteString("\n" + strings.Repeat(" ", indent))
 			at = indent
 		default:

@@ -1,4 +1,0 @@
-package printer
-
-// Screen is the maximum line width.
-const Screen = 80
