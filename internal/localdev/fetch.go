@@ -14,6 +14,8 @@ import (
 	"time"
 
 	embeddedpostgres "github.com/fergusstrange/embedded-postgres"
+
+	"walrelay/internal/timing"
 )
 
 // fetchLimit is the timeout for downloading and unpacking about 15 MB.
@@ -76,10 +78,8 @@ func tryInOrder(ctx context.Context, releases []Release, pause time.Duration, do
 				releases[0], attempt, runtime.GOOS, runtime.GOARCH)
 		}
 
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(pause):
+		if err := timing.Sleep(ctx, pause); err != nil {
+			return err
 		}
 		pause *= 2
 	}

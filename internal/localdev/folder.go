@@ -1,6 +1,7 @@
 package localdev
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -28,9 +29,7 @@ type Folder struct {
 // NewFolder creates the private directory walrelay-<kind>-<random> in parent, or in os.TempDir if
 // parent is empty. It also removes directories of that kind whose process has died.
 func NewFolder(parent, kind string) (*Folder, error) {
-	if parent == "" {
-		parent = os.TempDir()
-	}
+	parent = cmp.Or(parent, os.TempDir())
 
 	removeOrphans(parent, kind)
 	path, err := os.MkdirTemp(parent, "walrelay-"+kind+"-")

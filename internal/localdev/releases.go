@@ -25,16 +25,6 @@ func Releases() []Release {
 	}
 }
 
-// ParseRelease returns the release with a version such as "15.7". It need not be one of Releases.
-func ParseRelease(version string) (Release, error) {
-	r := Release{Artifact: version + ".0"}
-	_, err := fmt.Sscanf(version, "%d.%d", &r.Major, &r.Minor)
-	if err != nil || version != fmt.Sprintf("%d.%d", r.Major, r.Minor) {
-		return Release{}, fmt.Errorf("%q is not a release of PostgreSQL, such as 15.7", version)
-	}
-	return r, nil
-}
-
 // tooOld returns an unsupported release for testing the version check. Releases omits it.
 func tooOld() Release { return Release{13, 23, "13.23.0"} }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/localdev/child"
+	"walrelay/internal/timing"
 )
 
 const (
@@ -151,10 +152,8 @@ func (s *Server) Start(ctx context.Context) error {
 			return err
 		}
 
-		select {
-		case <-ctx.Done():
+		if timing.Sleep(ctx, tryPause) != nil {
 			return err
-		case <-time.After(tryPause):
 		}
 	}
 }

@@ -234,7 +234,7 @@ func (c *serverOptions) binaries(t testing.TB, ctx context.Context) localdev.Bin
 		return binariesFor(t, ctx, c.major)
 	}
 
-	release, err := localdev.ParseRelease(c.release)
+	release, err := parseRelease(c.release)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -299,11 +299,21 @@ func findRelease(ctx context.Context, release localdev.Release, progress func(lo
 func requestedReleases() (map[int]localdev.Release, error) {
 	releases := map[int]localdev.Release{}
 	for _, version := range strings.Fields(strings.ReplaceAll(os.Getenv(EnvReleases), ",", " ")) {
-		release, err := localdev.ParseRelease(version)
+		release, err := parseRelease(version)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", EnvReleases, err)
 		}
 		releases[release.Major] = release
 	}
 	return releases, nil
+}
+
+// parseRelease returns the release with a version such as "15.7". It need not be one of localdev.Releases.
+func parseRelease(version string) (localdev.Release, error) {
+	r := localdev.Release{Artifact: version + ".0"}
+	_, err := fmt.Sscanf(version, "%d.%d", &r.Major, &r.Minor)
+	if err != nil || version != fmt.Sprintf("%d.%d", r.Major, r.Minor) {
+		return localdev.Release{}, fmt.Errorf("%q is not a release of PostgreSQL, such as 15.7", version)
+	}
+	return r, nil
 }
