@@ -6,7 +6,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/delivery"
-	"walrelay/delivery/batch"
 	"walrelay/delivery/retry"
 	"walrelay/postgres"
 	"walrelay/postgres/statement"
@@ -27,28 +26,13 @@ func (s *Source) newRetrier() *retry.Retrier {
 	return retry.New(retry.Options{
 		Shared:     s.Shared,
 		Waiter:     s.host,
-		Batches:    retryBatches{s},
+		Batches:    s,
 		BatchRows:  s.cfg.BatchRows,
 		Polls:      func() bool { return s.State().Phase == PhasePolling },
 		Record:     &s.record,
 		Configured: s.configuredOutbox(),
 		Marking:    s.markingOutbox(),
 	})
-}
-
-// retryBatches implements retry.Batches without adding exports to Source.
-type retryBatches struct{ source *Source }
-
-func (r retryBatches) Borrow(ctx context.Context, conn *pgx.Conn, lock func(context.Context) error) (*batch.LockedConn, error) {
-	return r.source.borrow(ctx, conn, lock)
-}
-
-func (r retryBatches) PublishNext(stopCtx, abortCtx context.Context, p *batch.Publisher, filter []byte) (*batch.Batch, error) {
-	return r.source.publishNext(stopCtx, abortCtx, p, filter)
-}
-
-func (r retryBatches) YieldToPause(ctx context.Context, p *batch.Publisher, b *batch.Batch) error {
-	return r.source.yieldToPause(ctx, p, b)
 }
 
 // stepBackgroundRetry advances the background retry of a polling session, if it has one.

@@ -29,7 +29,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 		return err
 	}
 
-	locked, err := s.borrow(stopCtx, conn, lock)
+	locked, err := s.Borrow(stopCtx, conn, lock)
 	if err != nil {
 		return fmt.Errorf("initial snapshot: %w", err)
 	}
@@ -62,7 +62,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 
 // snapshotBatch publishes the next batch of a chunk.
 func (s *Source) snapshotBatch(stopCtx, abortCtx context.Context, p *batch.Publisher, chunk *state.SnapshotChunk) error {
-	b, err := s.publishNext(stopCtx, abortCtx, p, []byte(chunk.IDs))
+	b, err := s.PublishNext(stopCtx, abortCtx, p, []byte(chunk.IDs))
 	if err != nil {
 		return err
 	}
