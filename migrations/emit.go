@@ -13,6 +13,7 @@ import (
 
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 const (
@@ -91,7 +92,9 @@ func EmitterProblem(ctx context.Context, conn *pgx.Conn, table outbox.Table) (pr
 	return problem, nil
 }
 
-func stateTableOf(t outbox.Table) string { return pgx.Identifier{t.Schema, stateTable}.Sanitize() }
+func stateTableOf(t outbox.Table) string {
+	return pgx.Identifier{t.Schema, table.StateTableName}.Sanitize()
+}
 
 // withInstalledPrefix makes Options.Functions regenerate an installed outbox_emit, even if the prefix is not set.
 func (o Options) withInstalledPrefix(ctx context.Context, conn *pgx.Conn) (Options, error) {

@@ -136,7 +136,7 @@ func placeholders(o Options) ([]string, error) {
 		"{{.Payload}}", cmp.Or(o.Payload, "jsonb"),
 		"{{.UnpublishedIndex}}", postgres.Ident(outbox.Suffixed(t.Name, "_unpublished")),
 		"{{.NotifyFunction}}", pgx.Identifier{t.Schema, outbox.Suffixed(t.Name, "_notify")}.Sanitize(),
-		"{{.State}}", t.Schema + "." + stateTable, "{{.StateSQL}}", pgx.Identifier{t.Schema, stateTable}.Sanitize(),
+		"{{.State}}", t.Schema + "." + table.StateTableName, "{{.StateSQL}}", stateTableOf(t),
 		"{{.Letters}}", t.DeadLetters().String(), "{{.LettersSQL}}", t.DeadLetters().SQL(), "{{.LettersLiteral}}",
 		literal(t.DeadLetters().SQL()), "{{.IDLiteral}}", literal(c.ID),
 		"{{.Publication}}", o.Publication, "{{.PublicationSQL}}", postgres.Ident(o.Publication),
@@ -317,9 +317,6 @@ func render(name, source string, fill *strings.Replacer) (_ Migration, err error
 		checksum: hex.EncodeToString(sum[:]),
 	}, nil
 }
-
-// stateTable stores the mode and progress of all relays in a schema.
-const stateTable = "walrelay_state"
 
 // tableVersion is the migration that creates the outbox.
 const tableVersion = 1
