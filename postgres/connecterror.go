@@ -22,8 +22,8 @@ func explainConnectError(cfg *pgx.ConnConfig, err error) error {
 		return unmet
 	}
 
-	var pg *pgconn.PgError
-	if !errors.As(err, &pg) {
+	pg, answered := errors.AsType[*pgconn.PgError](err)
+	if !answered {
 		if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 			return &FatalError{
 				Reason: "the certificate of PostgreSQL at " + hosts(cfg) + " cannot be trusted",

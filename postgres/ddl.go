@@ -1,14 +1,11 @@
 package postgres
 
-import "strings"
+import "walrelay/postgres/searchpath"
 
 // DoBlock returns a DO statement. Its quotes do not occur in the body, whose names can contain dollar signs.
 func DoBlock(body string) string {
-	tag := "$walrelay"
-	for strings.Contains(body, tag) {
-		tag += "_"
-	}
-	return "DO " + tag + "$ " + body + " " + tag + "$"
+	quote := searchpath.DollarQuote("walrelay", body)
+	return "DO " + quote + " " + body + " " + quote
 }
 
 // LockBrieflySQL returns the statements with which a transaction excludes all users of a table, whose name

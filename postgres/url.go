@@ -184,9 +184,7 @@ func ParseDatabase(text string, dial DialFunc) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cfg.ConnectTimeout == 0 {
-		cfg.ConnectTimeout = connectTimeout
-	}
+	cfg.ConnectTimeout = cmp.Or(cfg.ConnectTimeout, connectTimeout)
 	if dial == nil {
 		dialer := &net.Dialer{KeepAliveConfig: keepAlive, Control: userTimeout}
 		dial = dialer.DialContext

@@ -122,10 +122,7 @@ func (r *retryPass) pendingOutboxRows(ctx context.Context, deadLetters []checkpo
 	sql := fmt.Sprintf("/* walrelay:locked */ SELECT concat(w.id), concat(w.event_id) FROM %s AS w (id, event_id) "+
 		"JOIN (SELECT * FROM %s WHERE CASE WHEN %s THEN true END) o ON %s",
 		keys.Unnest("$1", "$2"), o.Table.SQL(), o.PendingSQL(r.info), keys.JoinSQL("o"))
-	rows, err := r.publisher.Conn.Query(ctx, sql, ids, events)
-	if err != nil {
-		return nil, fmt.Errorf("find pending outbox rows of retried dead letters: %w", err)
-	}
+	rows, _ := r.publisher.Conn.Query(ctx, sql, ids, events) // Scan returns the error
 
 	err = keys.Scan(rows, func(row checkpoint.Row) error {
 		pending = append(pending, checkpoint.Pending{Row: row.WithOrigin(generation, 0)})

@@ -174,10 +174,7 @@ WHERE locktype = 'advisory' AND objsubid = 1 AND granted AND mode = 'ExclusiveLo
 
 // LockedTable returns the table, other than except, whose lock the backend holds, or "".
 func LockedTable(ctx context.Context, conn *pgx.Conn, pid int32, except uint32) (table string, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	err = conn.QueryRow(ctx, `/* walrelay:led-by */
+	err = postgres.Prepared(ctx, conn, `/* walrelay:led-by */
 SELECT coalesce(min(n.nspname || '.' || c.relname), '') FROM pg_locks l `+
 		`JOIN pg_class c ON c.oid::bigint = (l.classid::bigint << 32 | l.objid::bigint) >> 16 & 4294967295
 JOIN pg_namespace n ON n.oid = c.relnamespace

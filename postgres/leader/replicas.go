@@ -50,10 +50,7 @@ type Placement struct {
 
 // Join attributes the locks of conn to r.
 func (r Replica) Join(ctx context.Context, conn *pgx.Conn) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	if _, err := conn.Exec(ctx, "/* walrelay:join */ SELECT pg_advisory_lock_shared($1)", replicaNamespace<<idBits|int64(r)); err != nil {
+	if _, err := postgres.Exec(ctx, conn, "/* walrelay:join */ SELECT pg_advisory_lock_shared($1)", replicaNamespace<<idBits|int64(r)); err != nil {
 		return fmt.Errorf("register the replica: %w", err)
 	}
 	return nil
@@ -61,10 +58,7 @@ func (r Replica) Join(ctx context.Context, conn *pgx.Conn) error {
 
 // Placements returns every unit of the database that has an assignee or a candidate.
 func Placements(ctx context.Context, conn *pgx.Conn) (map[Unit]Placement, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	rows, _ := conn.Query(ctx, `/* walrelay:placements */
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:placements */
 WITH held AS MATERIALIZED (
   SELECT pid, classid::bigint >> 16 AS kind, (classid::bigint & 65535) << 32 | objid::bigint AS id FROM pg_locks
   WHERE locktype = 'advisory' AND objsubid = 1 AND granted AND database = (SELECT oid FROM pg_database WHERE datname = current_database())),
@@ -79,7 +73,7 @@ SELECT u.id, r.id, u.kind = $3, pid = pg_backend_pid() FROM held u JOIN replicas
 	)
 
 	all := make(map[Unit]Placement)
-	_, err := pgx.ForEachRow(rows, []any{&unit, &replica, &assigned, &own}, func() error {
+	err := rows.ForEach([]any{&unit, &replica, &assigned, &own}, func() error {
 		p := all[unit]
 		if assigned {
 			p.Assignee = replica

@@ -136,8 +136,8 @@ const freeSlotAdvice = "raise max_replication_slots, or ask the owners of the sl
 
 // slotError explains why the slot could not be created.
 func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error {
-	var pg *pgconn.PgError
-	if !errors.As(err, &pg) {
+	pg, answered := errors.AsType[*pgconn.PgError](err)
+	if !answered {
 		return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
 	}
 
@@ -215,11 +215,8 @@ func (w OpenWriters) await(ctx context.Context) (bool, error) {
 }
 
 func readXID(ctx context.Context, conn *pgx.Conn, expression string) (xid uint64, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
 	var text string
-	if err := conn.QueryRow(ctx, "/* walrelay:running */ SELECT "+expression+"::text").Scan(&text); err != nil {
+	if err := postgres.Prepared(ctx, conn, "/* walrelay:running */ SELECT "+expression+"::text").Scan(&text); err != nil {
 		return 0, fmt.Errorf("check for running transactions: %w", err)
 	}
 	_, err = fmt.Sscan(text, &xid)

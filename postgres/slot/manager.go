@@ -86,10 +86,7 @@ func (m *Manager) checkUsable(status Status, database string) error {
 			Remedy: "set REPLICATION_SLOT to another name",
 		}
 	case status.WALStatus == "lost" || status.invalidation != "":
-		reason := status.invalidation
-		if reason == "" {
-			reason = "it exceeded max_slot_wal_keep_size"
-		}
+		reason := cmp.Or(status.invalidation, "it exceeded max_slot_wal_keep_size")
 
 		return &postgres.ModeError{
 			Cause:  postgres.CauseSlotLost,

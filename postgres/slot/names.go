@@ -108,9 +108,6 @@ func (n *Names) ResolveSlot(ctx context.Context, conn *pgx.Conn) error {
 		return nil
 	}
 
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
 	prefix := DatabasePrefix(base)
 	var name string
 	err := postgres.Query(ctx, conn, `/* walrelay:slot-name */
@@ -158,10 +155,7 @@ func (n *Names) resolveTable(ctx context.Context, conn *pgx.Conn, table outbox.T
 	}
 
 	own := NameFor(table)
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	rows := postgres.Query(limited, conn, `/* walrelay:names */
+	rows := postgres.Query(ctx, conn, `/* walrelay:names */
 SELECT CASE WHEN p.pubname IN ($3, $4) THEN p.pubname::text ELSE regexp_replace(p.pubname, '`+ShardSuffix+`', '') END
 FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace s ON s.oid = c.relnamespace
 WHERE s.nspname = $1 AND c.relname = $2 AND NOT p.puballtables AND (p.pubname IN ($3, $4) OR starts_with(p.pubname, $3::text) AND (

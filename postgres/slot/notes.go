@@ -25,11 +25,8 @@ const (
 
 // Note records that the slot may advance to lsn. It does nothing if the role may not emit messages.
 func (m *Manager) Note(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
 	note := fmt.Sprintf("%s %016X", m.Names.Slot(), uint64(lsn))
-	_, err := conn.Exec(ctx, "/* walrelay:emit-note */ SELECT pg_logical_emit_message(true, $1, $2::text)", notePrefix, note)
+	_, err := postgres.Exec(ctx, conn, "/* walrelay:emit-note */ SELECT pg_logical_emit_message(true, $1, $2::text)", notePrefix, note)
 	if err != nil && !postgres.IsPermissionDenied(err) {
 		return fmt.Errorf("note the position of slot %q in the WAL: %w", m.Names.Slot(), err)
 	}

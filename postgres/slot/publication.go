@@ -21,17 +21,11 @@ import (
 // OtherOutboxes returns the outbox tables, other than except, that the publication lists
 // explicitly.
 func OtherOutboxes(ctx context.Context, conn *pgx.Conn, publication string, except outbox.Table) ([]outbox.Table, error) {
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	rows, err := conn.Query(limited, `/* walrelay:published */
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:published */
 SELECT n.nspname::text, c.relname::text FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid
 JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = $1 AND NOT p.puballtables`, publication)
-	if err != nil {
-		return nil, fmt.Errorf("list the tables of publication %q: %w", publication, err)
-	}
 
-	published, err := pgx.CollectRows(rows, pgx.RowToStructByPos[outbox.Table])
+	published, err := postgres.Collect(rows, pgx.RowToStructByPos[outbox.Table])
 	if err != nil {
 		return nil, fmt.Errorf("list the tables of publication %q: %w", publication, err)
 	}

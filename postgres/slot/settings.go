@@ -22,10 +22,7 @@ type Settings struct {
 
 // ReadSettings returns the settings for the named slot, which need not exist.
 func ReadSettings(ctx context.Context, conn *pgx.Conn, name string) (s Settings, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	err = conn.QueryRow(ctx, `/* walrelay:slot-settings */
+	err = postgres.Prepared(ctx, conn, `/* walrelay:slot-settings */
 SELECT EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $1 AND to_jsonb(s)->>'failover' = 'true'),
        EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $1 AND to_jsonb(s)->>'synced' = 'true'), standbys,
        ARRAY(SELECT unnest(standbys) EXCEPT SELECT slot_name::text FROM pg_replication_slots WHERE active AND slot_type = 'physical' ORDER BY 1),

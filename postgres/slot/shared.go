@@ -18,17 +18,14 @@ const SharedAdvice = "give each outbox its own slot and publication (docs/migrat
 // The slot's previous reader, such as Debezium, may have published them too, but this relay skips
 // them. It is not an error, because they may have slots of their own.
 func (m *Manager) CheckShared(ctx context.Context, conn *pgx.Conn) (warning string, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	rows, _ := conn.Query(ctx, `/* walrelay:shared-slot */
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:shared-slot */
 SELECT n.nspname::text, c.relname::text FROM pg_publication_tables p
 JOIN pg_namespace n ON n.nspname = p.schemaname JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = p.tablename
 WHERE p.pubname = $1 AND (n.nspname, c.relname) <> ($2, $3) AND c.relname !~ '_dead_letter$'
   AND (c.relname ~* 'outbox' OR (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attname IN ($4, $5)) = 2)
 ORDER BY 1, 2`, m.Names.Publication(), m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Outbox.Columns.Payload, m.Outbox.Columns.AggregateID)
 
-	others, err := pgx.CollectRows(rows, pgx.RowToStructByPos[outbox.Table])
+	others, err := postgres.Collect(rows, pgx.RowToStructByPos[outbox.Table])
 	if err != nil {
 		return "", fmt.Errorf("list the tables of publication %q: %w", m.Names.Publication(), err)
 	}

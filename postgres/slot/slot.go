@@ -36,10 +36,7 @@ const currentLSNSQL = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn
 
 // List returns all slots of the server, in descending order of retained WAL.
 func List(ctx context.Context, conn *pgx.Conn) ([]Slot, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	rows, err := conn.Query(ctx, `/* walrelay:slots */
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:slots */
 SELECT s.slot_name::text, coalesce(s.plugin::text, 'physical'), coalesce(s.database::text, ''),
        coalesce(greatest(pg_wal_lsn_diff(w.at, s.restart_lsn), 0), 0)::bigint,
        coalesce(greatest(pg_wal_lsn_diff(w.at, coalesce(s.confirmed_flush_lsn, s.restart_lsn)), 0), 0)::bigint,
@@ -49,11 +46,8 @@ SELECT s.slot_name::text, coalesce(s.plugin::text, 'physical'), coalesce(s.datab
        coalesce(s.confirmed_flush_lsn, '0/0')
 FROM (SELECT CASE WHEN EXISTS (SELECT FROM pg_replication_slots) THEN `+currentLSNSQL+` END AS at) w, pg_replication_slots s
 LEFT JOIN pg_stat_replication r ON r.pid = s.active_pid ORDER BY 4 DESC, 1`)
-	if err != nil {
-		return nil, fmt.Errorf("list the slots: %w", err)
-	}
 
-	all, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (s Slot, err error) {
+	all, err := postgres.Collect(rows, func(row pgx.CollectableRow) (s Slot, err error) {
 		err = row.Scan(&s.Name, &s.Plugin, &s.Database, &s.RetainedBytes, &s.LagBytes, &s.Status, &s.InvalidationReason, &s.PID, &s.Reader, &s.Confirmed)
 		return s, err
 	})

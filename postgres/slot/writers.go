@@ -103,20 +103,14 @@ func blocker(ctx context.Context, conn *pgx.Conn) string {
 }
 
 func writers(ctx context.Context, conn *pgx.Conn) ([]Writer, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	rows, err := conn.Query(ctx, `/* walrelay:writers */
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:writers */
 SELECT xid::text, pid, coalesce(usename, '')::text, coalesce(datname, '')::text, coalesce(application_name, ''), xact_start, gid FROM (
   SELECT backend_xid AS xid, pid, usename, datname, application_name, xact_start, '' AS gid FROM pg_stat_activity
   WHERE backend_xid IS NOT NULL AND pid <> pg_backend_pid() AND coalesce(xact_start < clock_timestamp() - $1::interval, true)
   UNION ALL SELECT transaction, 0, owner, database, '', prepared, gid FROM pg_prepared_xacts) t
 ORDER BY age(xid) DESC LIMIT 5`, minWriterAge)
-	if err != nil {
-		return nil, fmt.Errorf("list open transactions: %w", err)
-	}
 
-	all, err := pgx.CollectRows(rows, scanWriter)
+	all, err := postgres.Collect(rows, scanWriter)
 	if err != nil {
 		return nil, fmt.Errorf("list open transactions: %w", err)
 	}

@@ -184,11 +184,8 @@ func (o *Outbox) CheckSampleUnique(ctx context.Context, conn *pgx.Conn, info Inf
 // checkUnique looks up the keys that a query returns. CASE keeps the planner off the partial polling index, which
 // would scan the backlog for each row.
 func (o *Outbox) checkUnique(ctx context.Context, conn *pgx.Conn, info Info, keys string, args ...any) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
 	var id string
-	err := conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:shared-id */
+	err := postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:shared-id */
 SELECT w.id::text FROM (%s) w (id, event_id) WHERE EXISTS (SELECT FROM %s o WHERE %s AND CASE WHEN %s THEN true END OFFSET 1)%s LIMIT 1`,
 		keys, o.Table.SQL(), info.Model.Keys.JoinSQL("o"), info.Model.PendingSQL("o"), o.GuardSQL("AND")), args...).Scan(&id)
 	switch {

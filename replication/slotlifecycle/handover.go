@@ -207,10 +207,7 @@ func (s *Start) Copied(ctx context.Context, rows int) error {
 
 // insertLSN returns the server's current WAL insert position.
 func insertLSN(ctx context.Context, sql *pgx.Conn) (at pglogrepl.LSN, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	if err := sql.QueryRow(ctx, "/* walrelay:insert-lsn */ SELECT pg_current_wal_insert_lsn()").Scan(&at); err != nil {
+	if err := postgres.Prepared(ctx, sql, "/* walrelay:insert-lsn */ SELECT pg_current_wal_insert_lsn()").Scan(&at); err != nil {
 		return 0, fmt.Errorf("read the WAL insert position: %w", err)
 	}
 	return at, nil

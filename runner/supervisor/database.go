@@ -75,11 +75,8 @@ func Connect(ctx context.Context, cfg config.Config) (conn *pgx.Conn, id Identit
 
 // identify uses the server's start time, because clones share their system identifier.
 func identify(ctx context.Context, conn *pgx.Conn) (id Identity, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
 	const sql = "/* walrelay:identity */ SELECT extract(epoch FROM pg_postmaster_start_time())::text, current_database()::text"
-	if err := conn.QueryRow(ctx, sql).Scan(&id.Server, &id.Database); err != nil {
+	if err := postgres.Prepared(ctx, conn, sql).Scan(&id.Server, &id.Database); err != nil {
 		return id, fmt.Errorf("identify the database: %w", err)
 	}
 	return id, nil
