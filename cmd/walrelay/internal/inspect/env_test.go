@@ -11,7 +11,7 @@ import (
 
 // A shell interprets each line, whereas Docker's --env-file passes it on verbatim.
 func TestEnvSurvivesShellAndVerbatimLoading(t *testing.T) {
-	for _, value := range []string{"s=NEW", "s=on(java.lang.Object)", "s=Outer$Inner", "s=$(echo x)`echo y`", `s="it's, new"`, "s=a #b;c", "s=a:~", "s='"} {
+	for _, value := range []string{"s=NEW", "s=on(java.lang.Object)", "s=Outer$Inner", "s=$(echo x)`echo y`", `s="it's, new"`, "s=a #b;c", "s=a:~", "s=a'"} {
 		line, err := envFile([]guess.Setting{{Name: "OUTBOX_PENDING", Value: value}})
 		if err != nil {
 			t.Fatal(err)
