@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 )
@@ -81,6 +82,29 @@ func TestUnreadDatabaseVariables(t *testing.T) {
 		_, warnings, err := Load(minimalEnv(strings.Fields(settings)...))
 		if got := strings.Join(warnings, "|"); err != nil || got != want {
 			t.Errorf("%s: warnings %q, error %v, want %q", settings, got, err, want)
+		}
+	}
+}
+
+func TestSecretInAPipeIsReadOnce(t *testing.T) {
+	pipe := func(secret string) string {
+		r, w, err := os.Pipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { r.Close() })
+
+		fmt.Fprint(w, secret)
+		w.Close()
+		return fmt.Sprintf("/dev/fd/%d", r.Fd())
+	}
+
+	const url = "postgres://relay:secret@db/shop"
+	for _, database := range []string{"DATABASE_URL=" + url, "DATABASE_URL_FILE=" + pipe(url)} {
+		_, _, err := Load([]string{database, "DB_HOST=other", "KAFKA_BROKERS=kafka:9092", "KAFKA_SASL_MECHANISM=plain",
+			"KAFKA_SASL_USERNAME=relay", "KAFKA_SASL_PASSWORD_FILE=" + pipe("secret")})
+		if err != nil {
+			t.Errorf("%s: %v", database, err)
 		}
 	}
 }

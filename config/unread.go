@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"maps"
+	"os"
 	"regexp"
 	"slices"
 	"strconv"
@@ -26,8 +27,14 @@ func UnreadDatabaseVariables(environ []string) (warnings []string) {
 		return nil
 	}
 
-	readSecretFiles(vars) // Load reports its problems
-	db, err := postgres.ParseURL(vars["DATABASE_URL"])
+	path := vars["DATABASE_URL_FILE"]
+	if file, err := os.Stat(path); err == nil && !file.Mode().IsRegular() {
+		return nil // a pipe can be read only once, and Load needs it
+	}
+
+	url := map[string]string{"DATABASE_URL": vars["DATABASE_URL"], "DATABASE_URL_FILE": path}
+	readSecretFiles(url) // Load reports its problems
+	db, err := postgres.ParseURL(url["DATABASE_URL"])
 	if err != nil {
 		return nil // likewise
 	}
