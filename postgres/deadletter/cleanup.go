@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
@@ -77,14 +78,16 @@ func (st Store) DeleteDiscardedRows(ctx context.Context, conn *pgx.Conn, info ta
 	return fmt.Errorf("delete the outbox rows of discarded dead letters: %w", err)
 }
 
-// MarkDiscardedRows is like DeleteDiscardedRows, but sets published_at to DiscardedAt. It does nothing without that column.
+// MarkDiscardedRows is like DeleteDiscardedRows, but sets published_at to DiscardedAt. It does nothing without that column,
+// or if a constraint such as CHECK (published_at >= created_at) rejects that time. Purge then keeps the dead letters.
 func (st Store) MarkDiscardedRows(ctx context.Context, conn *pgx.Conn, info table.Info, schema Schema, r Range) error {
 	if !info.HasPublishedAt {
 		return nil
 	}
 
 	update := fmt.Sprintf("UPDATE %s o SET %s = %s", st.outbox.Table.SQL(), postgres.Ident(st.outbox.Columns.PublishedAt), DiscardedAt)
-	if _, err := postgres.Write(ctx, conn, st.changeDiscardedSQL(info, schema, update), r.First, r.Last); err != nil {
+	_, err := postgres.Write(ctx, conn, st.changeDiscardedSQL(info, schema, update), r.First, r.Last)
+	if err != nil && !postgres.HasCode(err, pgerrcode.CheckViolation) {
 		return fmt.Errorf("mark the outbox rows of discarded dead letters: %w", err)
 	}
 	return nil
