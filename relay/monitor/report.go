@@ -83,7 +83,7 @@ func (m *Monitor) Status() Status {
 
 	if current := m.current(); current != nil {
 		latest := *current
-		latest.HasLeader = latest.HasLeader || snap.Progress.Leader // this relay may have become leader since the sample
+		latest.HasLeader = latest.HasLeader || snap.Progress.Leader || snap.Switching // this relay may have become leader since the sample
 		s.addSample(&m.target, &latest, m.lag(current), snap.KeptRows)
 
 		if latest.reportsLock(snap) {

@@ -83,3 +83,16 @@ func TestErrorIsOverOnlyAfterARecovery(t *testing.T) {
 		}
 	}
 }
+
+func TestChangeOfModeIsNoLackOfALeader(t *testing.T) {
+	for _, switching := range []bool{true, false} {
+		target := Target{Slot: &slot.Manager{Names: slot.NewNames("walrelay", "walrelay")}}
+		m := New(target, &constantRelay{Snapshot{Switching: switching}}, slog.New(slog.DiscardHandler))
+		m.running.Store(true)
+		m.latest.Store(&sample{At: time.Now()})
+
+		if s := m.Status(); *s.HasLeader != switching || (len(s.ToDo) == 0) != switching {
+			t.Errorf("switching %t: has a leader %t, to do %v", switching, *s.HasLeader, s.ToDo)
+		}
+	}
+}

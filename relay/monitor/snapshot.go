@@ -44,6 +44,7 @@ type Snapshot struct {
 	Poll        *Poll               // nil in WAL mode
 	Phase       string
 	Standby     bool
+	Switching   bool       // the mode has just changed, and the new session may not have started
 	PausedSince *time.Time // nil unless the whole relay is paused
 	DownSince   *time.Time // see Status.DownSince
 	LastMessage time.Time  // when the last message from PostgreSQL arrived
