@@ -41,6 +41,16 @@ func TestMarkSatisfiesChecksOnTimes(t *testing.T) {
 	}
 }
 
+func TestTimesDoNotSelectTheRelaysRows(t *testing.T) {
+	db := harness.Postgres(t).Database(t)
+	db.Exec(t, "CREATE TABLE outbox (id bigint PRIMARY KEY, target text, deleted_at timestamp, published_at timestamptz)")
+
+	info, err := markingOutbox("published_at,deleted_at,target=kafka", "").Describe(t.Context(), db.Connect(t))
+	if got := info.Model.OwnSQL("t"); err != nil || got != `t."target" = 'kafka'` {
+		t.Errorf("the relay's rows are those with %s; error %v", got, err)
+	}
+}
+
 func TestTimesInStatusSettings(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
 	conn := db.Connect(t)

@@ -30,6 +30,7 @@ type Model struct {
 	publishedAt string // name of the published_at column; empty if there is none
 	pending     []rowstatus.Column
 	published   []rowstatus.Column
+	own         []rowstatus.Column    // the part of pending that selects this relay's rows
 	markTimes   []string              // columns that get the time of the mark
 	marks       []string              // SQL assignments that mark a row
 	types       map[string]columnType // by column name; nil if all that statements compare are built in
@@ -159,6 +160,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 		return nil, err
 	}
 
+	m.own = info.ownConditions()
 	problems = slices.Concat(info.checkTimeValues("OUTBOX_PENDING", o.Pending, m.pending), info.checkTimeValues("OUTBOX_PUBLISHED", o.Published, m.published))
 
 	if slices.Contains(o.ExtraColumns, outbox.WithDefinitions) {

@@ -13,12 +13,19 @@ import (
 // conditions of OUTBOX_PENDING that a mark does not change, such as destination=kafka. row is an optional table alias.
 func (m Model) OwnSQL(row string) string {
 	var all []string
-	for _, s := range m.pending {
-		if s.Name != m.publishedAt && !hasStatusColumn(m.published, s.Name) {
-			all = append(all, m.inStatusSQL(s, row))
-		}
+	for _, s := range m.own {
+		all = append(all, m.inStatusSQL(s, row))
 	}
 	return cmp.Or(strings.Join(all, " AND "), "true")
+}
+
+// ownConditions returns the conditions of OwnSQL. A time, such as deleted_at or the end of a lease, tells a row's stage
+// and not its broker, and may be set after the mark.
+func (info *Info) ownConditions() []rowstatus.Column {
+	m := info.Model
+	return slices.DeleteFunc(slices.Clone(m.pending), func(s rowstatus.Column) bool {
+		return s.Name == m.publishedAt || info.holdsTime(s.Name) || hasStatusColumn(m.published, s.Name)
+	})
 }
 
 // PublishedStateSQL returns the SQL condition that a row alias has the values of OUTBOX_PUBLISHED, or "" if none of

@@ -45,6 +45,7 @@ type retention struct {
 	failures   failures
 	deleted    prometheus.Counter
 	last       prometheus.Gauge
+	loggedOwn  bool
 
 	horizon  horizon
 	unstored func() table.Unsent // may be nil
@@ -175,6 +176,12 @@ func (r *retention) prepare(ctx context.Context, conn *pgx.Conn) (err error) {
 	if err != nil {
 		return err
 	}
+
+	if own := r.rows.info.Model.OwnSQL(""); own != "true" && !r.loggedOwn {
+		r.loggedOwn = true
+		r.log.Info("retention deletes only the rows that satisfy this part of OUTBOX_PENDING, because others may be another publisher's", "condition", own)
+	}
+
 	if err := r.horizon.advance(ctx, conn); err != nil {
 		return err
 	}

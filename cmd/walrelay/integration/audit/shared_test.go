@@ -30,6 +30,36 @@ func TestTableSharedWithAnotherBroker(t *testing.T) {
 
 	f.DB.Exec(t, "UPDATE outbox SET published_at = now() - interval '2 h'")
 	f.Setenv("OUTBOX_RETENTION", "1h")
-	f.Relay(t).Ready(t)
+	f.Relay(t).Ready(t).Await(t, "retention deletes only the rows that satisfy")
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "rabbitmq", "SELECT string_agg(target, ',') FROM outbox")
+}
+
+// The row can neither be deleted nor get the time that shows a discard, so only its dead letter shows it.
+func TestDiscardWithACheckOnTheMark(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Superuser(), fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"))
+	f.DB.Exec(t, "ALTER TABLE outbox ADD CHECK (published_at >= created_at); CREATE TABLE child (id bigint REFERENCES outbox)")
+
+	f.Relay(t).Ready(t)
+	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic) VALUES ('Order', '1', 'Placed', 'not a topic');
+		INSERT INTO child SELECT id FROM outbox`)
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM outbox_dead_letter")
+	command(t, f, "dead-letter", "discard", "--reason", "poison", "--yes")
+
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', '1', 'Paid')")
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+	if got := run(t, f, 0); got.Rows != 1 || got.Found != 1 {
+		t.Errorf("want 1 published event, which is on Kafka: %+v", got)
+	}
+}
+
+func TestMisspelledTableIsRefused(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Superuser())
+	f.Setenv("KAFKA_BROKER", "of-the-service")
+	f.Walrelay(t, 0, "audit")
+
+	f.Setenv("OUTBOX_TABLE", "")
+	f.Setenv("OUTBOX_TABEL", "orders_outbox")
+	fixture.Contains(t, f.Walrelay(t, 2, "audit"), "did you mean OUTBOX_TABLE?")
 }

@@ -37,7 +37,7 @@ func (g *guesser) followGiven() {
 	g.result.PublishedColumn = g.roles[PublishedAt].column
 	for _, c := range g.result.Pending {
 		isMark := c.Column == g.result.PublishedColumn || slices.ContainsFunc(published, func(p Condition) bool { return p.Column == c.Column })
-		if !isMark && slices.Contains(g.result.GivenColumns, c.Column) && (published != nil || g.has(PublishedAt)) {
+		if !isMark && !g.table.IsTimestamp(c.Column) && slices.Contains(g.result.GivenColumns, c.Column) && (published != nil || g.has(PublishedAt)) {
 			g.result.ScopeColumns = append(g.result.ScopeColumns, c.Column)
 		}
 	}
