@@ -139,7 +139,7 @@ func (c change) exercise(in *installation) {
 	in.awaitDeadLetters("1")
 	relay.Stop(t)
 	restore()
-	in.Remove("ROUTER_TOPIC_ALLOW")
+	in.command(0, "accept", "--yes") // the removal of ROUTER_TOPIC_ALLOW
 	in.write()
 
 	in.await("0", "SELECT count(*) FROM pg_replication_slots WHERE active AND database = current_database()")
