@@ -136,7 +136,7 @@ func (s *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (
 	if err := s.verifySettings(ctx, conn, info); err != nil {
 		return info, err
 	}
-	if err := s.verifyDeadLetters(ctx, conn, info); err != nil {
+	if err := s.VerifyDeadLetters(ctx, conn, info); err != nil {
 		return info, err
 	}
 	if !thorough {
@@ -206,8 +206,8 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 	return s.slots.CheckNames(ctx, conn, info, record)
 }
 
-// verifyDeadLetters checks that no dead letters wait in a table that this relay would not use.
-func (s *sources) verifyDeadLetters(ctx context.Context, conn *pgx.Conn, info table.Info) (err error) {
+// VerifyDeadLetters checks that no dead letters wait in a table that this relay would not use.
+func (s *sources) VerifyDeadLetters(ctx context.Context, conn *pgx.Conn, info table.Info) (err error) {
 	if s.shared.Outbox.Temporary {
 		return nil
 	}

@@ -4,7 +4,10 @@
 package admission
 
 import (
+	"context"
 	"log/slog"
+
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/delivery"
 	"walrelay/postgres/slot"
@@ -34,6 +37,7 @@ type Relay interface {
 	// Cluster returns the id of the Kafka cluster, or "". Succeed reports the id that the last leader had stored, and the present one.
 	Cluster() string
 	Succeed(last, stored string)
+	VerifyDeadLetters(context.Context, *pgx.Conn, table.Info) error
 	// ShardCountChanged makes the relay forget what it has published.
 	ShardCountChanged()
 }

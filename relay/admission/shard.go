@@ -106,6 +106,13 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 	current.AfterPublish = own.AfterPublish
 	current = current.Succeeding(stored, a.LeavingKeep, time.Now().UTC())
 
+	// A session refuses other id columns only later. If it had stored their variables, the previous settings would then wait.
+	if stored.Origin != (state.Origin{}) && current.Origin.Variables != stored.Origin.Variables {
+		if err := g.Relay.VerifyDeadLetters(ctx, conn, info); err != nil {
+			return err
+		}
+	}
+
 	var err error
 	switch {
 	case current == stored:
