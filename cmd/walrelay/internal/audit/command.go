@@ -56,7 +56,29 @@ per event in TMPDIR, or several passes if TMPDIR is not writable.
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
 finish. Events that retention or compaction may have removed, or that an earlier publisher has sent
 without their id, are unverified, and fail the audit only with --strict. Duplicates and ordering do
-not affect the exit code.`,
+not affect the exit code.
+
+The audit needs about 80 MiB of memory, and the settings that the events were published with. Without
+DescribeConfigs, it cannot tell a lost record from an expired one. Without TMPDIR, it can fail above
+65,536 events. If the table has no created_at, it selects rows by published_at. It fails if a partition
+delivers no records for 30 s, or if a former leader answers for it. It has these limits:
+
+  - It cannot see events whose rows are gone. Of the headers, it compares only those that identify the
+    event.
+  - It reports an event as missing if its topic was deleted or renamed, if its row was marked without
+    being published, or if another producer's tombstone has removed its key and has expired too.
+  - A row that was updated after publishing, or whose dead letter alone was corrected, is mismatched.
+  - It assumes that your clocks agree within five minutes, and that a row is marked within an hour of
+    being published. Otherwise it can wrongly report an event as missing.
+  - It reads a topic from the time of the event to the end, and a compacted topic possibly in full.
+  - It recognizes the records of an earlier worker by their values. A row that the worker has sent can
+    still be missing if it was sent during a rollback or with another value, if several rows have that
+    value, or if it had another key and TMPDIR is not writable. Check those before you replay.
+  - It needs the schema registry to compare Avro or Protobuf values. A record is mismatched if its
+    schema was permanently deleted, or its subject has changed to JSON Schema. The audit fails if
+    ROUTER_SCHEMA_SUBJECT has {topic} in its schema context. --ignore-values avoids all of that.
+  - With RELAY_AFTER_PUBLISH=keep, --event-id waits up to 20 s for the relay to catch up, and searches
+    the whole topic if the row has no created_at.`,
 		Example: `  walrelay audit
   walrelay audit --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay audit --aggregate-id 44 --since 72h

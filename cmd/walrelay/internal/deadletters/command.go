@@ -37,7 +37,21 @@ with the relay's environment (DATABASE_URL, OUTBOX_*, RELAY_*). The relay's role
 privileges, and no Kafka connection is needed.
 
 Each row has a reason: poison (cannot be published), behind (blocked by a poison row) or paused (its
-topic is paused). Filters can be repeated: values of one flag are ORed, different flags are ANDed.`,
+topic is paused). Filters can be repeated: values of one flag are ORed, different flags are ANDed.
+
+A poison row has one of these codes:
+
+  too_large      the record exceeds KAFKA_MAX_MESSAGE_BYTES or the topic's max.message.bytes
+  topic          the topic was missing or unauthorized for KAFKA_UNKNOWN_TOPIC_WAIT
+  unroutable     invalid topic name, headers, partition or timestamp, or not in ROUTER_TOPIC_ALLOW
+  invalid_topic  Kafka rejects the topic's name
+  undecodable    the relay cannot parse a value, or a migration has replaced its column
+  unprintable    PostgreSQL cannot send a value
+  no_key         the record has no key, and the topic is compacted
+  no_partition   the partition from ROUTER_PARTITION does not exist
+  bad_timestamp  ROUTER_TIMESTAMP is outside the topic's message.timestamp limits
+  schema         the value does not match the registered schema
+  rejected       the broker rejects the record, with the error that "list" shows`,
 		Example: `  walrelay dead-letter list --since 2h
   walrelay dead-letter show 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay dead-letter retry --topic shop.order.created
@@ -192,7 +206,13 @@ relay lacks DELETE on the outbox, it sets their published_at to 1970-01-01 inste
 
 Rows blocked by a discarded row are then published, unless they also match the filter. Note that
 --key matches the blocked rows too. A filter is required, as is confirmation or --yes.
-Without --wait, the command waits for as long as the relay makes progress.`,
+Without --wait, the command waits for as long as the relay makes progress.
+
+The request covers only the rows that the command has counted. Without DELETE and without a
+published_at column, the outbox row stays and looks published. If deleting takes 30 s, as with a
+foreign key without an index, other topics wait meanwhile, and the relay then leaves the remaining rows
+as if it lacked DELETE. If you delete a dead letter with SQL instead, the relay unblocks its key after
+about a minute, and an audit reports the event as missing.`,
 		Example: `  walrelay dead-letter discard --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay dead-letter discard --key 42 --yes`,
 		Args: cli.NoArgs,

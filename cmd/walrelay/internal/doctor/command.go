@@ -27,7 +27,22 @@ It also warns if events have waited for over a minute, or if the relay on HTTP_A
 by an error.
 
 It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
-outbox fire. The exit code is 1 if any check fails.`,
+outbox fire. The exit code is 1 if any check fails.
+
+A step of a fix begins with psql> (run it as an administrator in the outbox's database), $ (run it in a
+shell), set (change the relay's variable), or do or then (follow it by hand).
+
+The test of writes uses a published row, or else a pending one, even while a relay is active. Any
+effect of a trigger that is not transactional remains. If the slot is older than its publication,
+doctor reads changes without advancing the slot, which resets its inactive_since. On Kafka, it obtains
+a producer id and reads recent records, but creates no topics.
+
+It checks RELAY_DEAD_LETTER_TOPIC and up to 200 topics of the 1,000 oldest pending and the 1,000 latest
+rows, and validates no payloads. With an empty outbox, it cannot test triggers or schemas, so run it
+again after the first insert. Without a running relay, the age of events can be unknown or too low:
+with keep or logical messages, and if the table is locked or has no created_at. The check of the
+brokers' clock needs Kafka 3.3 with KRaft and the Describe ACL on the cluster, and you can ignore its
+skip.`,
 		Example: `  walrelay doctor
   walrelay doctor --json | jq -r '.findings[] | select(.status == "fail") | .text'`,
 		Args: cli.NoArgs,

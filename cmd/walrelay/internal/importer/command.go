@@ -28,7 +28,27 @@ the table, slot and publication there, read-only. A connector that routes decode
 needs that check, because a table declares the messages' fields; the report prints its definition.
 
 Exit code 0 means that the records will be identical to Debezium's. Exit code 1 means that they would
-differ, that the connector also prunes the outbox, or that a file or the database could not be read.`,
+differ, that the connector also prunes the outbox, or that a file or the database could not be read.
+
+These parts of a configuration are translated, and all others are refused:
+
+  - Converters: String, JSON with or without schemas, ByteArray, BinaryData and SimpleHeader. Those
+    that the connector inherits need --worker.
+  - Transforms: EventRouter, followed by RegexRouter or InsertHeader; Filter; and
+    DecodeLogicalDecodingMessageContent for one literal prefix.
+  - Predicates: TopicNameMatches, if it selects whole tables.
+  - snapshot.mode: initial and when_needed, which both snapshot once, no_data and never.
+  - Type modes, topic creation, compression (none by default), exactly-once, PEM stores, and Kerberos
+    with a keytab.
+
+Raw .message records, column filters, delegation tokens and a heartbeat query that changes the outbox
+are refused too. A file can have 1,000 tables, and a connector 5,000 properties. Unset properties have
+the defaults of Debezium 3.8. Those that Debezium 2.0 removed are translated only if the configuration
+has database.server.name in place of topic.prefix.
+
+Confluent Cloud's PostgresCdcSourceV2 and PostgresCdcSource get that service's defaults, and need no
+--worker. The formats JSON and STRING are translated, and after.state.only=true is refused. At the
+cutover, pause and delete such a connector in Confluent Cloud.`,
 		Example: `  walrelay import debezium connector.json --worker connect-distributed.properties > relay.env
   curl -s localhost:8083/connectors/outbox | walrelay import debezium - > relay.env`,
 		Args: func(cmd *cobra.Command, args []string) error {

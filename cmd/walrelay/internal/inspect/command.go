@@ -31,7 +31,19 @@ ROUTER_TOPIC, override the guesses in the report, but not in the output of --env
 preview shows the records that the settings of --env yield.
 
 --env prints only the settings, as a file for a shell (set -a; . ./relay.env), Docker's --env-file or
-systemd's EnvironmentFile. Open questions and warnings go to standard error: read them.`,
+systemd's EnvironmentFile. Open questions and warnings go to standard error: read them.
+
+It recognizes the tables of ABP, Axon, CAP, Debezium, django-outbox-pattern, eShop, MassTransit, Rails
+Event Store, sbmt-outbox, Symfony Messenger and Watermill. In Debezium's tables, it leaves unused the
+columns that Debezium ignores. It refuses views, foreign tables, and the tables of Eventuate Tram,
+Gruelbox, Namastack Outbox, NServiceBus, outboxer, Spring Modulith, Watermill's forwarder and
+Wolverine. Write those events to walrelay's default table instead.
+
+A mark can be a time, a status, a flag such as Y or 1, or a soft deletion such as deleted_at. The relay
+cannot write a time as a number, so for such a column a constant is suggested. If rows with a numeric
+status are unknown, set OUTBOX_PENDING and OUTBOX_PUBLISHED, and run the command again. The time zone
+of a timestamp column is estimated from the newest 100 rows, and one west of the database's shows only
+once rows are published.`,
 		Example: `  walrelay inspect
   walrelay inspect shop.events
   walrelay inspect shop.events --env > relay.env`,

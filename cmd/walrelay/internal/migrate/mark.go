@@ -36,7 +36,27 @@ Run it as the table's owner, with the relay's present settings. It does not rewr
 each lock that blocks writers only to change the catalog. If it is interrupted, run it again.
 
 It reports its steps on standard error, and prints the settings to change on standard output. The relay
-continues as before until you roll those out, and then marks the rows that it has already published.`,
+continues as before until you roll those out, and then marks the rows that it has already published.
+
+A status column can replace published_at, unless you use retention. If the settings hide a column named
+published_at, the new one is walrelay_published_at. The privileges go to each role that has UPDATE on
+walrelay_state and SELECT on the outbox. If the publication sends more than the outbox's inserts, the
+command prints a transaction that restricts it. Run that only if the relay is its only reader, also on
+standbys.
+
+Writers wait during one short transaction, and on a partitioned table during one more per index. Each
+waits at most 400 ms for its lock, and is tried up to 30 times. Indexes are built concurrently. If many
+old rows have neither integer ids nor distinct times, the relay later sorts their ids in temporary
+files on the server, and the other tables of a pool's connection wait for that.
+
+The SQL of --print also runs on databases without a relay, but names each partition. Run it outside a
+transaction, and stop at the first error; print it again for the remaining steps. For Flyway, put
+executeInTransaction=false in the script's .conf file, and set
+flyway.postgresql.transactional.lock=false, or the index build waits forever. For Liquibase, begin the
+file with these lines:
+
+  --liquibase formatted sql
+  --changeset team:mark runInTransaction:false`,
 		Example: `  walrelay migrate mark --retention 168h >> relay.env
   walrelay migrate mark --print > mark.sql   # for your own migration tool`,
 		Args: cli.NoArgs,

@@ -65,7 +65,13 @@ unavailable topic stops the replay after KAFKA_UNKNOWN_TOPIC_WAIT.
 
 Replay requires RELAY_AFTER_PUBLISH=mark and reaches back as far as OUTBOX_RETENTION. It includes
 rows that were marked without being published (manually, by their writer, or by
-RELAY_EXISTING_ROWS=skip).`,
+RELAY_EXISTING_ROWS=skip).
+
+Without the order column, rows with UUID or text ids and the same created_at are sorted by id, which
+keeps their order only with time-ordered UUIDs. If there is no created_at, published_at takes its
+place. With such ids or the order column, the replay scans the whole table, and --from-id and --to-id
+must name existing rows. On a terminal, it asks first if its settings differ from the relay's, or if
+only some of the rows belong to --topic.`,
 		Example: `  walrelay replay --event-type OrderCreated --since 2h --dry-run
   walrelay replay --event-type OrderCreated --since 2h
   walrelay replay --aggregate-type Order --aggregate-id 42

@@ -35,7 +35,15 @@ func Command() *cobra.Command {
 
 For streaming, the server needs a free slot for each new shard, and the role must own the table unless
 "walrelay migrate up" has created the new publications. If the command is interrupted, run it again.
-With the current count, it only drops unused slots and creates or corrects the publications.`,
+With the current count, it only drops unused slots and creates or corrects the publications.
+
+If every shard streams, the old shards stream up to a common LSN and the new ones continue from there,
+in commit order. That needs running relays with the old count, and is refused during a pause. With a
+large backlog, pass a longer --timeout.
+
+If a shard polls, or with --from-table, the new shards start from the pending rows, in row id order.
+That is refused with RELAY_AFTER_PUBLISH=keep, or if the application deletes unpublished rows. Check
+first that no event waits for a missing topic, or events of other topics can be sent again.`,
 		Example: `  walrelay reshard 4
   walrelay reshard 1   # remove the shards, for example before a downgrade`,
 		Args: func(_ *cobra.Command, args []string) (err error) {

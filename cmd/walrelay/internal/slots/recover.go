@@ -43,7 +43,28 @@ action applies to one group, as in expired=skip, or to all groups that are not n
 old, expired, compacted, changed and unsent.
 
 The Kafka user needs Read, Describe and DescribeConfigs on the topics. A large recovery uses about
-300 bytes per event in TMPDIR. With RELAY_SHARDS, it recovers every shard that has a gap.`,
+300 bytes per event in TMPDIR. With RELAY_SHARDS, it recovers every shard that has a gap.
+
+An undecided row belongs to the first of these groups that applies:
+
+  - old: its xmin is unusable, and its created_at is over five minutes before the horizon. Skip it,
+    unless transactions run for that long or the application backdates its rows.
+  - expired: retention may have deleted the record. Skip it if the row is older than the gap.
+  - compacted: its key may have a later record, by integer id, created_at or xmin. Skip it, because it
+    would replace that record.
+  - changed: Kafka has its event id with other contents. Publish it after a failover, which can reuse
+    ids.
+  - unsent: it never reached the topic, but nothing shows its age. Publish it, unless the relay has
+    skipped the existing rows at its first start.
+
+The horizon is the last moment up to which every row is known to be published. xmin is unusable after
+pg_upgrade or another move, a restore, or a rewrite of the table. The missed rows are then undecided
+too if there is no created_at, and so they are if the gap arose before a horizon was stored. skip still
+publishes the rows that the slot holds.
+
+With row-level security, the role needs BYPASSRLS. The command reads the topics from the oldest
+created_at of the rows, and meanwhile holds a snapshot, which delays vacuum. Recovered rows can
+overtake logical messages that wait in the new slot.`,
 		Example: `  walrelay slot recover
   walrelay slot recover --yes --undecided publish
   walrelay slot recover --undecided expired=skip,unsent=publish`,
