@@ -142,7 +142,7 @@ metrics: ## Regenerate docs/reference/metrics.md
 	$(GO) test ./test/docs -vet=off -count=1 -run TestMetricsReference -update
 
 .PHONY: manual
-manual: test-tools ## Regenerate docs/reference/commands.md and the program output in the guide
+manual: test-tools ## Regenerate the table of commands, and the program output in the guide
 	@$(UP) -- $(GO) test ./test/docs -vet=off -count=1 -run 'TestCommandReference|TestGuide' -update
 
 .PHONY: manifests

@@ -42,7 +42,7 @@ func (f figures) render(root string) (map[string]string, error) {
 		f.medianLatency(latencyPart, exactlyOnce, lowRate), f.medianLatency(replicatedPart, exactlyOnce, lowRate), f.Machine)
 
 	files := map[string]string{filepath.Join(root, chartFile): chart}
-	for _, page := range []string{"README.md", "docs/reference/benchmarks.md"} {
+	for _, page := range []string{"README.md", "docs/reference/benchmarks.md", "docs/development/benchmarks.md"} {
 		path := filepath.Join(root, page)
 		text, err := os.ReadFile(path)
 		files[path] = generated.ReplaceAllStringFunc(string(text), func(old string) string {

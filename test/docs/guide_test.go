@@ -22,9 +22,8 @@ import (
 
 // guidePages lists the pages in the order in which the test follows them.
 var guidePages = []string{
-	"docs/guide/first-event.md", "docs/guide/writing-events.md", "docs/guide/consuming-events.md", "docs/guide/monitoring.md",
-	"docs/guide/stalled-stream.md", "docs/guide/dead-letter.md", "docs/guide/missing-event.md", "docs/guide/production.md",
-	"docs/guide/removal.md",
+	"docs/guide/first-event.md", "docs/guide/writing-events.md", "docs/guide/consuming-events.md", "docs/operate/monitoring.md",
+	"docs/operate/runbook.md", "docs/guide/production.md", "docs/guide/removal.md",
 }
 
 // element matches the parts of a page that the test acts on:
@@ -32,7 +31,7 @@ var guidePages = []string{
 //     "walrelay run", it runs until the test stops it. Commands that must not run are tagged shell.
 //   - A text block is the output of the preceding sh block.
 //   - An ini block is the environment file for production.
-//   - A comment such as <!-- test: stop --> stands for what the reader does besides; see direct.
+//   - A comment such as <!-- test: stop --> stands for what the reader does besides, or causes an incident; see direct.
 var element = regexp.MustCompile("(?ms)^```(sh|text|ini)\n(.*?)^```$|^<!-- test: (\\S+) -->$")
 
 // TestGuide runs the commands of the guide, and compares their output with the pages.
@@ -163,9 +162,20 @@ func (r *reader) direct(where, directive string) {
 		r.seed.Refuse()
 		r.kafkaDown = true
 		r.start("")
+		r.shop.Exec(r.t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
+			SELECT 'Order', n, 'OrderCreated', '{"total": 9.90}' FROM generate_series(100, 124) n`)
 	case "kafka-up":
 		r.seed.Resume()
 		r.kafkaDown = false
+		r.awaitStatus()
+	case "too-large":
+		r.shop.Exec(r.t, `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, payload) VALUES
+			('0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11', 'Order', '43', 'OrderInvoiced', jsonb_build_object('pdf', repeat('x', 2000000))),
+			('0190b5f0-3c1f-7d08-9a41-6e0c5b7f2d93', 'Order', '43', 'OrderPaid', '{"total": 9.90}')`)
+	case "lost":
+		// The relay does not send a row that has a published_at, so Kafka seems to have lost the record.
+		r.shop.Exec(r.t, `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, payload, published_at)
+			VALUES ('0190b5f4-71a2-7c3d-b6e8-94f0a1d25c07', 'Order', '44', 'OrderCreated', '{"total": 9.90}', now())`)
 	case "removed":
 		left := r.shop.Text(r.t, `SELECT string_agg(name, ' ') FROM (SELECT slot_name::text FROM pg_replication_slots WHERE database = 'shop'
 			UNION ALL SELECT pubname FROM pg_publication UNION ALL SELECT rolname FROM pg_roles WHERE rolname = 'walrelay'
@@ -277,7 +287,7 @@ func (r *reader) awaitStatus() {
 func (r *reader) checkProductionSettings(where, settings string) {
 	ca := r.write("ca.pem", r.shop.Text(r.t, "SELECT pg_read_file('server.crt')"))
 	r.write("production.env", strings.NewReplacer("db.example.com:5432", hostPort(r.t, r.shop.Server), "DATABASE_PASSWORD", "secret",
-		"/etc/walrelay/postgres-ca.pem", ca, "/etc/walrelay/kafka-ca.pem", ca, ":8080", ":0").Replace(settings))
+		"/etc/walrelay/postgres-ca.pem", ca, "/etc/walrelay/kafka-ca.pem", ca, ":8080", ":0").Replace(r.toTest.Replace(settings)))
 
 	output, err := r.shell(`set -a; . ./production.env
 walrelay config --check

@@ -20,12 +20,13 @@ const root = "../.."
 // The limits count words, because a limit on lines rewards merged sentences.
 const (
 	readmeWords = 1_400
-	pageWords   = 3_500
-	manualWords = 99_500
+	pageWords   = 3_200
+	userWords   = 50_000
+	manualWords = 76_000
 )
 
 // long lists the generated reference pages, which have no length limit.
-var long = []string{"docs/reference/configuration.md", "docs/reference/commands.md", "docs/reference/benchmarks.md", metricsPage}
+var long = []string{"docs/reference/configuration.md", metricsPage}
 
 // pages are the Markdown files in the root, examples/ and docs/, as paths from the root.
 func pages(t *testing.T) []string {
@@ -80,6 +81,20 @@ func TestTheManualIsShort(t *testing.T) {
 
 	if words > manualWords {
 		t.Errorf("the Markdown files of the root and docs/ have %d words, %d at most: leave something out, as CONTRIBUTING.md describes", words, manualWords)
+	}
+}
+
+// The pages for users omit those for contributors and the generated references.
+func TestThePagesForUsersAreShort(t *testing.T) {
+	words := 0
+	for _, page := range files(t, "README.md", "SECURITY.md", "UPGRADING.md", "docs/*.md", "docs/*/*.md") {
+		if !strings.HasPrefix(page, "docs/development/") && !slices.Contains(long, page) {
+			words += len(strings.Fields(read(t, page)))
+		}
+	}
+
+	if words > userWords {
+		t.Errorf("the pages for users have %d words, %d at most: leave something out, as CONTRIBUTING.md describes", words, userWords)
 	}
 }
 

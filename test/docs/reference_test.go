@@ -27,58 +27,40 @@ func rewrite(t *testing.T, page, text string) {
 	}
 }
 
-const commandsIntro = `<!-- Generated from the program's help by "make manual". -->
-# Commands
-
-This page has the text of ` + "`walrelay --help`" + ` and of each command's help. Commands take their settings from the same
-[environment variables](configuration.md) as the relay. If a process has several [pipelines](../advanced/pipelines.md), the flag
-` + "`--pipeline`" + ` selects one for any command.
-
-| Command | Purpose |
-|---|---|
-`
-
-// helpBoilerplate matches the parts of the help that are the same for every command.
-var helpBoilerplate = regexp.MustCompile(`(?m)^ +-h, --help .*\n|^Global Flags:\n( .*\n)+|^Use "walrelay .* for more information.*\n`)
+// commandTable matches the generated part of the command reference, with its markers.
+var commandTable = regexp.MustCompile(`(?s)(<!-- Generated from .*? -->\n).*(<!-- End of the generated table)`)
 
 func TestCommandReference(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the program: not with -short")
 	}
 
-	program := func(args ...string) string {
-		cmd := exec.CommandContext(t.Context(), fixture.Build(t), args...)
-		cmd.Env = []string{}
-		output, err := cmd.Output()
-		if err != nil {
-			t.Fatalf("walrelay %q: %v", args, err)
-		}
-		return string(output)
+	// Shell completion lists the commands as lines of a name, a tab and a summary.
+	cmd := exec.CommandContext(t.Context(), fixture.Build(t), "__complete", "")
+	cmd.Env = []string{}
+	output, err := cmd.Output()
+	if err != nil {
+		t.Fatal(err)
 	}
 
-	var index, sections strings.Builder
-	var describe func(command string)
-	describe = func(command string) {
-		args := strings.Fields(command)[1:]
-		help := strings.TrimSpace(helpBoilerplate.ReplaceAllString(program(append(args, "--help")...), ""))
-		fmt.Fprintf(&sections, "\n%s %s\n\n```\n%s\n```\n", strings.Repeat("#", max(2, 1+len(args))), command, strings.TrimSuffix(help, "\n\nFlags:"))
-
-		// Shell completion lists the subcommands as lines of a name, a tab and a summary.
-		for line := range strings.Lines(program(append(append([]string{"__complete"}, args...), "")...)) {
-			name, summary, found := strings.Cut(strings.TrimSpace(line), "\t")
-			if !found || name == "help" || strings.HasPrefix(name, "-") {
-				continue
-			}
-			fmt.Fprintf(&index, "| [`%s`](#%s) | %s |\n", strings.Join(append(args, name), " "), strings.ReplaceAll(command+" "+name, " ", "-"), summary)
-			describe(command + " " + name)
+	var table strings.Builder
+	table.WriteString("\n| Command | Purpose |\n|---|---|\n")
+	for line := range strings.Lines(string(output)) {
+		if name, summary, found := strings.Cut(strings.TrimSpace(line), "\t"); found && name != "help" {
+			fmt.Fprintf(&table, "| `%s` | %s |\n", name, summary)
 		}
 	}
 
-	describe("walrelay")
 	const page = "docs/reference/commands.md"
-	if want := commandsIntro + index.String() + sections.String(); *update {
+	text := read(t, page)
+	at := commandTable.FindStringSubmatchIndex(text)
+	if at == nil {
+		t.Fatalf("%s has no markers for the table", page)
+	}
+
+	if want := text[:at[3]] + table.String() + "\n" + text[at[4]:]; *update {
 		rewrite(t, page, want)
-	} else if read(t, page) != want {
+	} else if text != want {
 		t.Errorf("%s is out of date: run make manual", page)
 	}
 }
@@ -142,11 +124,11 @@ func literalText(e ast.Expr) string {
 	return unknownText
 }
 
-// The first column of the page's tables quotes the program's messages, with "…" for their variable parts.
+// The first column of the runbook's last table quotes the program's messages, with "…" for their variable parts.
 func TestQuotedMessagesExist(t *testing.T) {
-	const page = "docs/operate/troubleshooting.md"
+	const page = "docs/operate/runbook.md"
 	texts := programTexts(t)
-	tables, _, _ := strings.Cut(read(t, page), "\n## Doctor\n") // the last section, whose tables list no messages
+	_, tables, _ := strings.Cut(read(t, page), "\n## Messages\n")
 	cells := regexp.MustCompile("(?m)^\\| (`.*?) \\|").FindAllStringSubmatch(tables, -1)
 	if len(cells) == 0 {
 		t.Errorf("%s quotes no messages", page)

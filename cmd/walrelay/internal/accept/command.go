@@ -40,7 +40,27 @@ variable, or a copy of the database. If that is intended, run this command with 
 
 It shows the differences, asks, and stores the settings for all shards and the selected pipelines. The relay
 continues within seconds, and relays with the previous settings wait instead. It refuses another cluster or
-service while a leader with the stored settings runs. Without a difference, it does nothing.`,
+service while a leader with the stored settings runs. Without a difference, it does nothing.
+
+A relay waits in these cases:
+
+  - KAFKA_BROKERS: the brokers have another cluster id, or have other host names and have not answered
+    yet. It does not wait if the cluster was replaced behind the same host name, and no leader kept
+    using the old one.
+  - ROUTER_SERVICE: it differs and changes the topics, or it was lost. While it is unset, another
+    database name always waits.
+  - DATABASE_URL: the database is a copy with the same cluster and topics. It counts as a copy if both
+    the server and the host or database name are new, so a failover behind a known host does not.
+  - A lost variable: it had a value other than its default, and is now unset. This covers
+    OUTBOX_PENDING, KAFKA_PARTITIONER, and the ROUTER_* and OUTBOX_COLUMN_* variables that shape
+    records. Setting it to any value, including its default, ends the wait.
+  - KAFKA_PARTITIONER: at the first start it is unset, and exactly one other partitioner fits the
+    latest records of a topic. That needs the Read ACL, and a topic that the newest rows or the
+    settings name.
+
+A copy with its own cluster or topics waits only for another database name or a lost OUTBOX_PENDING.
+Ports are ignored, so the relay cannot always tell environments with equal host names apart. Nor can it
+tell a stray relay with its own ROUTER_TOPIC from a deliberate change.`,
 		Example: `  walrelay accept
   kubectl exec -it WAITING-POD -- walrelay accept`,
 		Args: cli.NoArgs,

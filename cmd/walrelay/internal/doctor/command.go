@@ -29,6 +29,10 @@ by an error.
 It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
 outbox fire. The exit code is 1 if any check fails.
 
+warn means that the relay would publish, but with a risk or a limitation. fail means that it would not
+publish some or all events, or that the SQL functions are unsafe. todo is an item of the checklist, or a
+feature that your table or settings rule out.
+
 A step of a fix begins with psql> (run it as an administrator in the outbox's database), $ (run it in a
 shell), set (change the relay's variable), or do or then (follow it by hand).
 
