@@ -108,6 +108,15 @@ func (s *session[Tx]) attemptBatch(ctx context.Context, events []*queuedEvent) (
 	return claimed, took, err
 }
 
+// The transaction of a batch has the claims of all its events, so a handler that committed it would lose the later ones.
+// PostgreSQL runs the query of a WITH HOLD cursor at the commit, which therefore fails until this cursor is closed.
+// Closing it fails in turn if a handler has rolled back the effects of the earlier events.
+const (
+	forbidCommitSQL = "DECLARE walrelay_batch NO SCROLL CURSOR WITH HOLD FOR " +
+		"SELECT pg_catalog.concat('a handler must not commit the transaction of a batch')::pg_catalog.int4"
+	allowCommitSQL = "CLOSE walrelay_batch"
+)
+
 // applyBatch claims events, and passes the new ones to the handler within the batch's time limit.
 func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEvent) (claimed int, err error) {
 	limit, cancel := context.WithTimeout(ctx, s.batchTimeout)
@@ -115,28 +124,46 @@ func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEve
 
 	// One event alone would be no faster after a rollback. pgx closes the connection of a canceled
 	// statement, which would stop a consumer that has no other.
+	work := ctx
 	if len(events) > 1 && !s.inbox.singleConn {
-		ctx = limit
+		work = limit
 	}
 
-	fresh, err := s.inbox.claimBatch(ctx, tx, events)
+	fresh, err := s.inbox.claimBatch(work, tx, events)
 	if err != nil || len(fresh) == 0 {
 		return 0, err
 	}
+	if len(fresh) == 1 {
+		return 1, s.callHandlers(work, limit, tx, fresh)
+	}
 
+	if err := s.inbox.exec(work, tx, forbidCommitSQL); err != nil {
+		return 0, fmt.Errorf("protect the claims: %w", err)
+	}
+	if err := s.callHandlers(work, limit, tx, fresh); err != nil {
+		return 0, err
+	}
+	if err := s.inbox.exec(ctx, tx, allowCommitSQL); err != nil {
+		return 0, fmt.Errorf("a handler returned no error, but the transaction has ended or aborted: %w", err)
+	}
+	return len(fresh), nil
+}
+
+// callHandlers starts no further call once limit has expired.
+func (s *session[Tx]) callHandlers(ctx, limit context.Context, tx Tx, fresh []Event) error {
 	if s.batchHandler != nil {
-		return len(fresh), s.guard(fresh[0], func() error { return s.batchHandler(ctx, tx, cloneAll(fresh)) })
+		return s.guard(fresh[0], func() error { return s.batchHandler(ctx, tx, cloneAll(fresh)) })
 	}
 
 	for i, e := range fresh {
 		if i > 0 && limit.Err() != nil {
-			return 0, limit.Err()
+			return limit.Err()
 		}
 		if err := s.callHandler(ctx, tx, e); err != nil {
-			return 0, fmt.Errorf("event %s: %w", e.ID, err)
+			return fmt.Errorf("event %s: %w", e.ID, err)
 		}
 	}
-	return len(fresh), nil
+	return nil
 }
 
 func cloneAll(events []Event) []Event {

@@ -208,6 +208,32 @@ func TestFailedBatchCountsAsNoTry(t *testing.T) {
 	}
 }
 
+// A handler that ends its transaction must not commit the claims of the later events, or discard the effects of the earlier ones.
+func TestHandlerCannotEndABatch(t *testing.T) {
+	for name, test := range map[string]struct {
+		end     func(context.Context, execFunc) error
+		wantLog string
+	}{
+		"commit":   {func(_ context.Context, exec execFunc) error { return cmp.Or(exec(`COMMIT`), errBug) }, "must not commit"},
+		"rollback": {func(_ context.Context, exec execFunc) error { return exec(`ROLLBACK; BEGIN`) }, "has ended or aborted"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachForm(t, func(t *testing.T, env *batchEnv) {
+				env.produce(t, orders("a1 a2 a3 a4 a5")...)
+				env.run(t, batchConsumer{before: once("a3", test.end)})
+				env.await(t, `SELECT count(*) FROM inbox WHERE event_id = 'a5'`, "1")
+				env.produce(t, orders("a6")...)
+				env.await(t, `SELECT count(*) FROM effects WHERE event = 'a6'`, "1")
+
+				if got := env.db.Text(t, orderedEffects); got != "a1 a2 a3 a4 a5 a6" {
+					t.Fatalf("the effects are %s", got)
+				}
+				env.output.await(t, test.wantLog)
+			})
+		})
+	}
+}
+
 func TestBadEventOfABatchBlocksOnlyItsKey(t *testing.T) {
 	eachForm(t, func(t *testing.T, env *batchEnv) {
 		env.produce(t, orders("a1 b1 a2 b2 a3 b3")...)

@@ -102,6 +102,7 @@ func sessionWithoutDatabase(t *testing.T, handle func(context.Context, struct{},
 	}
 	in.begin = func(_ context.Context, do func(struct{}) error) error { return do(struct{}{}) }
 	in.row = func(context.Context, struct{}, string, ...any) interface{ Scan(...any) error } { return acceptedRow{} }
+	in.exec = func(context.Context, struct{}, string) error { return nil }
 
 	var log strings.Builder
 	return newSession(&Consumer[struct{}]{Inbox: in, Handle: handle, Log: slog.New(slog.NewTextHandler(&log, nil))}), &log
