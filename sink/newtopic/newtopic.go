@@ -39,12 +39,20 @@ func Create(ctx context.Context, client kmsg.Requestor, req kmsg.CreateTopicsReq
 		return nil, err
 	}
 
+	var usual int16
+	if brokers > safeReplicas && slices.ContainsFunc(defaults, hidesDefaults) {
+		usual, err = usualReplicas(ctx, client)
+		if err != nil {
+			return nil, err
+		}
+	}
+
 	var results []kmsg.CreateTopicsResponseTopic
 	remaining := make(map[string][]kmsg.CreateTopicsRequestTopic)
 	for _, r := range defaults {
 		i := slices.IndexFunc(req.Topics, func(t kmsg.CreateTopicsRequestTopic) bool { return t.Topic == r.Topic })
 		if i >= 0 && (r.ErrorCode == 0 || isForbidden(r.ErrorCode)) { // a policy may demand what the defaults lack
-			remaining[r.Topic] = candidates(req.Topics[i], r)
+			remaining[r.Topic] = candidates(req.Topics[i], r, usual)
 		} else {
 			results = append(results, r)
 		}
@@ -84,14 +92,41 @@ func send(ctx context.Context, client kmsg.Requestor, req kmsg.CreateTopicsReque
 	return resp.Topics, nil
 }
 
+// hidesDefaults reports whether a validation has succeeded without values, as it does without the DescribeConfigs ACL, or before Kafka 2.4.
+func hidesDefaults(r kmsg.CreateTopicsResponseTopic) bool {
+	return r.ErrorCode == 0 && r.ReplicationFactor < 1
+}
+
+// usualReplicas returns the median replication factor of the topics that the user may describe, or 0 if there are none.
+func usualReplicas(ctx context.Context, client kmsg.Requestor) (int16, error) {
+	resp, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, client)
+	if err != nil {
+		return 0, err
+	}
+
+	var factors []int16
+	for _, t := range resp.Topics {
+		if len(t.Partitions) > 0 {
+			factors = append(factors, int16(len(t.Partitions[0].Replicas)))
+		}
+	}
+	if len(factors) == 0 {
+		return 0, nil
+	}
+
+	slices.Sort(factors)
+	return factors[len(factors)/2], nil
+}
+
 // isForbidden reports whether a service may have sent the code because it does not allow a setting.
 func isForbidden(code int16) bool {
 	return code == kerr.InvalidConfig.Code || code == kerr.PolicyViolation.Code || code == kerr.InvalidRequest.Code
 }
 
 // candidates returns the requests for a topic, from the safest to the unchanged one. defaults is the result of validating
-// that one. It has no values without the DescribeConfigs ACL, or before Kafka 2.4, and Kafka's own are then assumed.
-func candidates(topic kmsg.CreateTopicsRequestTopic, defaults kmsg.CreateTopicsResponseTopic) []kmsg.CreateTopicsRequestTopic {
+// that one. If it has no values, Kafka's own are assumed, unless more than three replicas are usual or requested.
+// Such a cluster's defaults may be higher than ours, and must not be lowered.
+func candidates(topic kmsg.CreateTopicsRequestTopic, defaults kmsg.CreateTopicsResponseTopic, usual int16) []kmsg.CreateTopicsRequestTopic {
 	reported := make(map[string]string)
 	for _, c := range defaults.Configs {
 		if c.Value != nil {
@@ -106,6 +141,9 @@ func candidates(topic kmsg.CreateTopicsRequestTopic, defaults kmsg.CreateTopicsR
 	if raises {
 		ownInSync, _ := strconv.ParseInt(setting(topic, minInSync), 10, 16)
 		factors = []int16{max(safeReplicas, int16(ownInSync)), 2}
+		if usual > factors[0] {
+			factors = slices.Insert(factors, 0, usual)
+		}
 	}
 
 	var all []kmsg.CreateTopicsRequestTopic
@@ -116,7 +154,8 @@ func candidates(topic kmsg.CreateTopicsRequestTopic, defaults kmsg.CreateTopicsR
 		}
 
 		var added []kmsg.CreateTopicsRequestTopicConfig
-		if replicas >= safeReplicas && defaultInSync <= 1 && setting(topic, minInSync) == "" {
+		mayBeHigher := hidesDefaults(defaults) && replicas > safeReplicas
+		if replicas >= safeReplicas && defaultInSync <= 1 && !mayBeHigher && setting(topic, minInSync) == "" {
 			added = append(added, kmsg.CreateTopicsRequestTopicConfig{Name: minInSync, Value: new("2")})
 		}
 		if replicas > 1 && !strings.EqualFold(reported[uncleanElections], "false") && setting(topic, uncleanElections) == "" {

@@ -17,6 +17,7 @@ type controller struct {
 	replicas         int16             // the default; 1 if zero
 	configs          map[string]string // the defaults that differ from Kafka's
 	hidden           bool              // the user lacks DescribeConfigs
+	visible          []int             // the replicas of each topic that the user may describe
 	forbidden        string            // a setting that the service rejects
 	fixedReplicas    bool              // the service rejects any replication factor
 	validationError  *kerr.Error
@@ -25,7 +26,10 @@ type controller struct {
 }
 
 func (c *controller) Request(_ context.Context, request kmsg.Request) (kmsg.Response, error) {
-	req := request.(*kmsg.CreateTopicsRequest)
+	req, creates := request.(*kmsg.CreateTopicsRequest)
+	if !creates {
+		return c.metadata(), nil
+	}
 	topic := req.Topics[0]
 
 	replicas := topic.ReplicationFactor
@@ -58,6 +62,14 @@ func (c *controller) Request(_ context.Context, request kmsg.Request) (kmsg.Resp
 	return &kmsg.CreateTopicsResponse{Topics: []kmsg.CreateTopicsResponseTopic{r}}, nil
 }
 
+func (c *controller) metadata() *kmsg.MetadataResponse {
+	resp := &kmsg.MetadataResponse{Topics: []kmsg.MetadataResponseTopic{{ErrorCode: kerr.LeaderNotAvailable.Code}}}
+	for _, replicas := range c.visible {
+		resp.Topics = append(resp.Topics, kmsg.MetadataResponseTopic{Partitions: []kmsg.MetadataResponseTopicPartition{{Replicas: make([]int32, replicas)}}})
+	}
+	return resp
+}
+
 func newTopic(replicas int16, configs map[string]string) kmsg.CreateTopicsRequestTopic {
 	topic := kmsg.CreateTopicsRequestTopic{Topic: "t", ReplicationFactor: cmp.Or(replicas, -1)}
 	for name, value := range configs {
@@ -68,6 +80,7 @@ func newTopic(replicas int16, configs map[string]string) kmsg.CreateTopicsReques
 
 func TestCreate(t *testing.T) {
 	unclean := map[string]string{uncleanElections: "true"}
+	careful := map[string]string{minInSync: "3"}
 	for name, c := range map[string]struct {
 		cluster  controller
 		replicas int16
@@ -81,8 +94,13 @@ func TestCreate(t *testing.T) {
 		"unclean elections":       {cluster: controller{brokers: 3, replicas: 3, configs: unclean}, want: "3 2 false"},
 		"unreadable defaults":     {cluster: controller{brokers: 6, configs: unclean, hidden: true}, want: "3 2 false"},
 		"two replicas by default": {cluster: controller{brokers: 3, replicas: 2}, want: "2 1 false"},
-		"higher defaults":         {cluster: controller{brokers: 5, replicas: 5, configs: map[string]string{minInSync: "3"}}, want: "5 3 false"},
+		"higher defaults":         {cluster: controller{brokers: 5, replicas: 5, configs: careful}, want: "5 3 false"},
 		"impossible default":      {cluster: controller{brokers: 2, replicas: 3}},
+
+		"unreadable higher defaults":  {cluster: controller{brokers: 6, replicas: 5, configs: careful, hidden: true, visible: []int{5, 1, 5}}, want: "5 3 false"},
+		"unreadable higher minimum":   {cluster: controller{brokers: 6, configs: careful, hidden: true}, replicas: 4, want: "4 3 false"},
+		"one topic has more replicas": {cluster: controller{brokers: 6, hidden: true, visible: []int{1, 6, 1}}, want: "3 2 false"},
+		"readable defaults prevail":   {cluster: controller{brokers: 6, visible: []int{5}}, want: "3 2 false"},
 
 		"one replica on request":    {cluster: controller{brokers: 3}, replicas: 1, want: "1 1 false"},
 		"three replicas on request": {cluster: controller{brokers: 3}, replicas: 3, want: "3 2 false"},
