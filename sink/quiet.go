@@ -2,6 +2,7 @@ package sink
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -24,6 +25,10 @@ type quietPartitions struct {
 	partitioner guardedPartitioner // a second instance of the client's
 	count       int                // of partitions, at the last lookup
 	states      []partitionState   // never shrinks, because entries refer to it
+	reviewAt    time.Time          // when activeUntil is next computed, which visits every partition
+
+	// Before this time, no partition is quiet and no record waits, so admit neither locks nor counts a record.
+	activeUntil atomic.Pointer[time.Time]
 }
 
 type partitionState struct {
@@ -32,7 +37,7 @@ type partitionState struct {
 	waiting  []*Entry // empty unless inFlight is positive
 }
 
-// anyPartition is the partition of a record that has no order, because kgo may send it anywhere.
+// anyPartition is the partition of a record that is not counted, because no partition is quiet or kgo may send it anywhere.
 const anyPartition = -1
 
 // setPartitions is called after each lookup, before the topic's records are submitted.
@@ -49,8 +54,17 @@ func (q *quietPartitions) setPartitions(name string, count int, partitioner kgo.
 
 // admit reports whether the entry may go to the client now. Otherwise it waits for acknowledged or failed.
 func (q *quietPartitions) admit(e *Entry) bool {
+	if until := q.activeUntil.Load(); until != nil && e.producedAt.Before(*until) {
+		e.partition = anyPartition
+		return true
+	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
+	if !e.producedAt.Before(q.reviewAt) {
+		q.reviewLocked(e.producedAt)
+	}
 
 	e.partition = q.predictLocked(&e.kafka)
 	if e.partition == anyPartition {
@@ -60,12 +74,29 @@ func (q *quietPartitions) admit(e *Entry) bool {
 	s := &q.states[e.partition]
 	mustWait := s.inFlight > 0 && !s.ackedAt.IsZero() && e.producedAt.Sub(s.ackedAt) >= quietAfter
 	if mustWait || len(s.waiting) > 0 {
+		q.activeUntil.Store(nil)
 		s.waiting = append(s.waiting, e)
 		return false
 	}
 
 	s.inFlight++
 	return true
+}
+
+// reviewLocked extends activeUntil, unless a record waits.
+func (q *quietPartitions) reviewLocked(now time.Time) {
+	q.reviewAt = now.Add(quietAfter / 20)
+
+	oldest := now
+	for _, s := range q.states {
+		if len(s.waiting) > 0 {
+			return
+		}
+		if !s.ackedAt.IsZero() && s.ackedAt.Before(oldest) {
+			oldest = s.ackedAt
+		}
+	}
+	q.activeUntil.Store(new(oldest.Add(quietAfter)))
 }
 
 // predictLocked returns the partition that kgo will choose.

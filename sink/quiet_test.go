@@ -134,3 +134,30 @@ func TestRecordsThatWaitForAQuietPartitionAreOutstanding(t *testing.T) {
 		}
 	})
 }
+
+// A record that was not counted is acknowledged late, which makes its partition active while another record waits.
+func TestUncountedRecordsOvertakeNone(t *testing.T) {
+	var q quietPartitions
+	q.setPartitions("t", 1, Murmur2.forClient())
+	began := time.Now()
+	admit := func(after time.Duration, want bool) *Entry {
+		t.Helper()
+		e := &Entry{producedAt: began.Add(after)}
+		if got := q.admit(e); got != want {
+			t.Fatalf("after %v: admitted %v, want %v", after, got, want)
+		}
+		return e
+	}
+
+	q.acknowledged(admit(0, true), began)
+	late := admit(quietAfter/2, true)
+	if late.partition != anyPartition {
+		t.Error("a record was counted although no partition is quiet")
+	}
+
+	admit(quietAfter, true)
+	admit(quietAfter, false)
+	q.acknowledged(late, began.Add(2*quietAfter))
+	admit(2*quietAfter, false)
+	admit(2*quietAfter, false)
+}
