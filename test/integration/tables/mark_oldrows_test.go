@@ -73,6 +73,27 @@ func TestOldRowsAreSortedOnce(t *testing.T) {
 	}
 }
 
+// The locked row keeps the first relay from marking its key's rows, which are on Kafka when it is killed.
+func TestOldRowsArePublishedExactlyOnce(t *testing.T) {
+	t.Parallel()
+	f := newOldRows(t, fixture.Set("RELAY_DELIVERY", "exactly-once"))
+	locker := f.DB.Connect(t)
+	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox WHERE payload = '200' FOR UPDATE"); err != nil {
+		t.Fatal(err)
+	}
+
+	relay := f.Binary(t)
+	f.Events(t, 500)
+	relay.Kill(t)
+	fixture.Contains(t, relay.Log(), "sorting the rows that predate the order column")
+	if _, err := locker.Exec(t.Context(), "ROLLBACK"); err != nil {
+		t.Fatal(err)
+	}
+
+	f.Binary(t)
+	expectOldRows(t, f, oldRowCount)
+}
+
 // The rows of a missing topic stay in the window, and a locked row stays pending after it is published.
 func TestOldRowsThatStayPending(t *testing.T) {
 	t.Parallel()
