@@ -11,6 +11,9 @@ func (r Supervised) ReachesKafka() bool { return r.host.reachesKafka() }
 // Verification reports whether the relay has checked its table and privileges, by publishing or as a
 // standby, and returns the problem that it found.
 func (r Supervised) Verification() (done bool, problem error) {
+	if why := r.source.tables.Settings.Waiting(); why != nil {
+		return true, why
+	}
 	if err := r.source.fitness.err(); err != errUnverified {
 		return true, err
 	}
@@ -18,8 +21,11 @@ func (r Supervised) Verification() (done bool, problem error) {
 }
 
 // CanPublish reports whether the relay should be given work, or keep it: it reaches Kafka, it can
-// connect to PostgreSQL, and as a standby it has verified its table and privileges.
+// connect to PostgreSQL, it does not wait for its settings, and as a standby it has verified its table and privileges.
 func (r Supervised) CanPublish() bool {
 	src := r.source
+	if src.tables.Settings.Waiting() != nil {
+		return false
+	}
 	return r.ReachesKafka() && !src.fitness.disconnected.Load() && (!src.view().Standby || src.fitness.err() == nil)
 }
