@@ -20,7 +20,7 @@ type marks struct {
 	changed time.Time // see state.Marking
 
 	rerouted    time.Time // when the relay began to use the audit's topics, if it had others before
-	otherTopics bool      // the last leader had other topics than the audit
+	otherTopics bool      // the last leader of some shard had other topics than the audit
 }
 
 // decideMarks takes the audit's own setting, and those of the last leader of each shard, which are zero if unknown.
@@ -55,8 +55,8 @@ func (a *audit) readMarks(ctx context.Context, rd *reader.Reader) (marks, error)
 	}
 
 	m := decideMarks(a.o.AfterPublish, stored, rd.Server.HasPublishedAt)
-	m.otherTopics = !slices.ContainsFunc(stored, func(s state.Settings) bool { return !states.ChangesTopics(s) })
-	if !m.otherTopics {
+	m.otherTopics = slices.ContainsFunc(stored, states.ChangesTopics)
+	if slices.ContainsFunc(stored, func(s state.Settings) bool { return !states.ChangesTopics(s) }) { // shards differ during a rollout
 		m.rerouted = changes.Topics
 	}
 
