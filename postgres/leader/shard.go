@@ -54,8 +54,9 @@ func ReadHolders(ctx context.Context, conn *pgx.Conn, tableOID uint32) (Holders,
 	defer done()
 
 	rows, _ := conn.Query(ctx, `/* walrelay:lock-holders */
-		SELECT l.objid::bigint & 255, l.objid::bigint >> 8 & 255 FROM pg_locks l JOIN pg_database d ON d.oid = l.database
-		WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted AND l.mode = 'ExclusiveLock'
+		SELECT l.objid::bigint & 255, l.objid::bigint >> 8 & 255 FROM pg_locks l
+		WHERE l.database = (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid
+			AND l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted AND l.mode = 'ExclusiveLock'
 			AND (l.classid::bigint << 32 | l.objid::bigint) >> 16 = $1`, key(tableOID)>>16)
 	ids, err := pgx.CollectRows(rows, pgx.RowToStructByPos[shard.ID])
 	if err != nil {
@@ -82,8 +83,24 @@ FROM pg_locks l LEFT JOIN pg_stat_activity a USING (pid)
 WHERE l.database = (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid
   AND l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted AND l.mode = 'ExclusiveLock'
   AND (l.classid::bigint << 32 | l.objid::bigint) >> 16 = $1`, key(tableOID)>>16).Scan(&session)
+	if postgres.IsPermissionDenied(err) { // the leader of a shard also holds the table's key
+		if free, err := New(conn.PgConn(), tableOID, shard.ID{}).isFree(ctx); free || err != nil {
+			return "", err
+		}
+		return "a session that this role may not see", nil
+	}
 	if err != nil {
 		return "", fmt.Errorf("check for active relays: %w", err)
 	}
 	return session, nil
+}
+
+// IsLed reports whether a shard has a leader. If the role may not read the locks, it tests the shard's lock instead.
+func IsLed(ctx context.Context, conn *pgx.Conn, tableOID uint32, id shard.ID) (bool, error) {
+	holders, err := ReadHolders(ctx, conn, tableOID)
+	if postgres.IsPermissionDenied(err) {
+		free, err := New(conn.PgConn(), tableOID, id).isFree(ctx)
+		return !free, err
+	}
+	return holders.Shards[id], err
 }

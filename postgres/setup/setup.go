@@ -95,6 +95,7 @@ func Routed(s Settings) (*table.Outbox, *router.Router, error) {
 	o.ServiceSet = s.Router.Service != ""
 	o.Routing = s.routing()
 	o.Choices = s.Choices
+	o.Choices.Allows = r.Allows
 	o.Choices.Service = s.Router.ServiceOf(o.DatabaseName())
 	return o, r, nil
 }

@@ -27,6 +27,7 @@ const (
 type Facts struct {
 	Cluster     string // the id of the relay's Kafka cluster, or "" if it is unknown
 	DatabaseOID uint32
+	NamedTopic  string // in a copy of the database, an allowed topic that a recent row names in its topic column
 	Seen        Seen
 
 	// Strict disables the exemptions and RELAY_ACCEPT, because walrelay accept cannot know what a waiting relay has seen.
@@ -95,6 +96,10 @@ func (t Table) Decide(last Record, info table.Info, f Facts) Differences {
 	if cloned && !separate {
 		d = append(d, Difference{Variable: DatabaseVariable, Text: fmt.Sprintf(
 			"DATABASE_URL leads to %s instead of %s, which may be a copy, but has the same Kafka cluster and topics", own.Origin.address(), last.Origin.address())})
+	} else if cloned && f.NamedTopic != "" && !hasOwnCluster(last.Settings, own, f.Cluster) {
+		d = append(d, Difference{Variable: DatabaseVariable, Fix: "give a copy its own KAFKA_BROKERS, or limit it to its own topics with ROUTER_TOPIC_ALLOW",
+			Text: fmt.Sprintf("DATABASE_URL leads to %s instead of %s, which may be a copy, but has the same Kafka cluster, and rows that name the topic %q",
+				own.Origin.address(), last.Origin.address(), f.NamedTopic)})
 	}
 
 	if f.Strict {

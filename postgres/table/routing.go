@@ -38,4 +38,5 @@ type Choices struct {
 	Accept   []string          // RELAY_ACCEPT
 	Brokers  []string          // KAFKA_BROKERS
 	Service  string            // the effective ROUTER_SERVICE, even if no topic contains it
+	Allows   func(string) bool // whether ROUTER_TOPIC_ALLOW permits a topic
 }

@@ -122,7 +122,12 @@ func (a Acceptance) plan(ctx context.Context, conn *pgx.Conn, info table.Info) (
 		return p, err
 	}
 
-	facts := state.Facts{Cluster: a.Cluster, DatabaseOID: found.Database, Strict: true}
+	facts, err := t.ReadFacts(ctx, conn, records[0], info, found, a.Cluster)
+	if err != nil {
+		return p, err
+	}
+
+	facts.Strict = true
 	for i, id := range shard.All(len(records)) {
 		if last := records[i]; last.Settings != (state.Settings{}) {
 			p.add(t.Decide(last, info, facts))

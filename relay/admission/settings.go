@@ -92,9 +92,12 @@ func (g *SettingsGate) Outdated() bool {
 }
 
 // admit decides for a session that holds the advisory lock.
-func (g *SettingsGate) admit(last state.Record, info table.Info, found state.OwnTables) error {
+func (g *SettingsGate) admit(ctx context.Context, conn *pgx.Conn, last state.Record, info table.Info, found state.OwnTables) (err error) {
 	g.admitted = last
-	g.facts = state.Facts{Cluster: g.Relay.Cluster(), DatabaseOID: found.Database}
+	g.facts, err = state.For(g.Outbox).ReadFacts(ctx, conn, last, info, found, g.Relay.Cluster())
+	if err != nil {
+		return err
+	}
 
 	g.Memory.mu.Lock()
 	defer g.Memory.mu.Unlock()
@@ -107,7 +110,7 @@ func (g *SettingsGate) CheckLeader(ctx context.Context, conn *pgx.Conn, info tab
 	if err != nil {
 		return err
 	}
-	return g.admit(last, info, found)
+	return g.admit(ctx, conn, last, info, found)
 }
 
 // CheckStandby decides for a relay without the advisory lock. It returns a *WaitError if the relay must wait.
@@ -117,10 +120,14 @@ func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info ta
 		return err
 	}
 
-	facts := state.Facts{Cluster: g.Relay.Cluster(), DatabaseOID: found.Database}
+	facts, err := state.For(g.Outbox).ReadFacts(ctx, conn, last, info, found, g.Relay.Cluster())
+	if err != nil {
+		return err
+	}
+
 	led := false
 	if last.Routing.Cluster != "" && facts.Cluster != last.Routing.Cluster {
-		led, err = IsLed(ctx, conn, g.Outbox, info)
+		led, err = leader.IsLed(ctx, conn, info.TableOID, g.Outbox.Shard)
 		if err != nil {
 			return err
 		}
@@ -132,15 +139,6 @@ func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info ta
 		return nil
 	}
 	return g.decideLocked(last, info, facts, led)
-}
-
-// IsLed reports whether the outbox's shard has a leader. It assumes one if the role may not read the locks.
-func IsLed(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (bool, error) {
-	holders, err := leader.ReadHolders(ctx, conn, info.TableOID)
-	if postgres.IsPermissionDenied(err) {
-		return true, nil
-	}
-	return holders.Shards[o.Shard], err
 }
 
 func readStored(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (state.Record, state.OwnTables, error) {

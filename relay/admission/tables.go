@@ -132,7 +132,7 @@ func (t *Tables) createMissing(ctx context.Context, conn *pgx.Conn, info table.I
 			return err
 		}
 	}
-	if err := t.Settings.admit(last, info, found); err != nil {
+	if err := t.Settings.admit(ctx, conn, last, info, found); err != nil {
 		return err
 	}
 

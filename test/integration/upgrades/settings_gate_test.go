@@ -78,6 +78,83 @@ func TestLostVariableWaitsForAccept(t *testing.T) {
 	}
 }
 
+// The first relay gets all the work, because it is alone. It must not keep any once it waits and another replica can publish.
+func TestWaitingReplicaKeepsNoWork(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		settings string
+		tenants  int
+	}{
+		"shards":  {settings: shards},
+		"tenants": {settings: "OUTBOX_TABLES=*.outbox", tenants: 5},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			in := install(t, "RELAY_MODE=polling REPLICATION_SLOT= REPLICATION_PUBLICATION= ROUTER_TOPIC_ALLOW={svc}.*")
+			tables := []string{"public.outbox"}
+			for i := range c.tenants {
+				in.DB.Exec(t, fmt.Sprintf("CREATE SCHEMA t%d", i))
+				tables = append(tables, fmt.Sprintf("t%d.outbox", i))
+			}
+
+			in.set(c.settings)
+			in.command(0, "migrate", "up")
+
+			publishAll := func() {
+				for _, table := range tables {
+					in.DB.Exec(t, "INSERT INTO "+table+" (aggregate_type, aggregate_id, event_type) SELECT 'Order', n, 'Created' FROM generate_series(1, 20) n")
+					in.await("0", "SELECT count(*) FROM "+table+" WHERE published_at IS NULL")
+				}
+			}
+
+			old := in.start()
+			publishAll()
+
+			in.set("ROUTER_TOPIC_ALLOW=")
+			in.command(0, "accept", "--yes")
+			in.awaitLog(old, waits)
+			in.Binary(t)
+			publishAll()
+		})
+	}
+}
+
+// A row's own topic takes precedence over the template, so another service does not keep a clone from the original's topics.
+func TestCloneWhoseRowsNameTheirTopic(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling")
+	in.publishOne()
+	in.restoreUnderAnotherName()
+	in.DB.Exec(t, in.expand("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic) VALUES ('Order', '42', 'Created', '{svc}.orders')"))
+
+	in.set("ROUTER_SERVICE=staging-{svc}")
+	waiting, fix := in.expectWait("rows that name the topic")
+	waiting.Stop(t)
+	fixture.Contains(t, fix, "ROUTER_TOPIC_ALLOW")
+	fixture.Contains(t, in.command(2, "accept"), "rows that name the topic")
+	in.await("1", pendingCount)
+
+	in.set("ROUTER_TOPIC_ALLOW=staging-*")
+	in.start()
+	in.await("1", "SELECT count(*) FROM outbox_dead_letter")
+}
+
+func TestAcceptWithoutAccessToTheLocks(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling KAFKA_BROKERS="+startCluster(t, "blue"))
+	in.UseRelayRole(t)
+	in.DB.Exec(t, "REVOKE SELECT ON pg_locks, pg_stat_activity, pg_database FROM PUBLIC")
+	production := in.start()
+	in.await("blue", storedCluster)
+
+	in.set("KAFKA_BROKERS=" + startCluster(t, "green"))
+	fixture.Contains(t, in.command(1, "accept", "--yes"), "is the leader")
+
+	production.Stop(t)
+	in.command(0, "accept", "--yes")
+	in.await("green", storedCluster)
+}
+
 func TestAnotherClusterCannotSeizeTheTable(t *testing.T) {
 	t.Parallel()
 	in := install(t, "RELAY_MODE=polling KAFKA_BROKERS="+startCluster(t, "blue"))
@@ -207,4 +284,5 @@ func TestAuditAfterAChangeOfTopics(t *testing.T) {
 
 	in.set("ROUTER_TOPIC={service}.old")
 	logcheck.Absent(t, in.command(1, "audit"), "To republish")
+	logcheck.Absent(t, in.command(1, "audit", "--event-id", in.DB.Text(t, "SELECT event_id FROM outbox WHERE payload = '2'")), "replay --event-id")
 }

@@ -59,8 +59,11 @@ A relay waits in these cases:
     settings name.
 
 A copy with its own cluster or topics waits only for another database name or a lost OUTBOX_PENDING.
+A topic that one of its newest rows names is not its own, so exclude it with ROUTER_TOPIC_ALLOW.
+
 Ports are ignored, so the relay cannot always tell environments with equal host names apart. Nor can it
-tell a stray relay with its own ROUTER_TOPIC from a deliberate change.`,
+tell a stray relay with its own ROUTER_TOPIC from a deliberate change. A new process with another database
+host takes the original for a copy if PostgreSQL has restarted since the last leader ran.`,
 		Example: `  walrelay accept
   kubectl exec -it WAITING-POD -- walrelay accept`,
 		Args: cli.NoArgs,

@@ -47,11 +47,17 @@ func (d *database) checkService(ctx context.Context) {
 	chosen := slices.Contains(slices.Concat(d.outbox.Choices.Explicit, d.outbox.Choices.Accept), "KAFKA_PARTITIONER")
 	d.waitsForPartitioner = !chosen && len(all) > 0 && all[0].Settings == (state.Settings{})
 
+	var facts state.Facts
+	if len(all) > 0 {
+		facts, _ = t.ReadFacts(ctx, d.conn, all[0], d.server, found, "") // other checks report an unreadable table
+	}
+
 	d.checkCluster = func(id string) {
 		var changed state.Differences
 		for i, last := range all {
 			mayBeRunning := err != nil || holders.Shards[shards[i]]
-			facts := state.Facts{Cluster: id, DatabaseOID: found.Database}
+			facts := facts
+			facts.Cluster = id
 			facts.Seen = t.Observe(last, d.server, facts, mayBeRunning && id != "")
 
 			if differences := t.Decide(last, d.server, facts); len(differences) > 0 {
