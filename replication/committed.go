@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
@@ -32,6 +33,9 @@ const (
 
 	// rereadIdle is how long the lookup connection stays open after it has read an event of an updated type.
 	rereadIdle = time.Minute
+
+	// refusedPause is how long no event is compared after the server has refused a comparison.
+	refusedPause = time.Minute
 )
 
 // eventType is a hash of the aggregate type and the event type.
@@ -48,6 +52,7 @@ type typeChecks struct {
 	checked   map[eventType]bool // an event has matched its row, or had none
 	invisible bool               // the last comparison has found its transaction invisible, even after visibilityWait
 	rereadAt  time.Time
+	refusedAt time.Time
 }
 
 // useCommitted replaces the streamed row with the table's version, if the application may have completed that after the insert.
@@ -59,7 +64,7 @@ func (s *session) useCommitted(r *streamedRow) error {
 
 	kind := typeOf(r.event)
 	updated := s.source.updatedTypes[kind]
-	if !updated && (s.types.checked[kind] || len(s.types.checked) >= maxCheckedTypes) {
+	if !updated && (s.types.checked[kind] || len(s.types.checked) >= maxCheckedTypes || time.Since(s.types.refusedAt) < refusedPause) {
 		return nil
 	}
 	if s.decoder.Outdated() || s.decoder.RelationID() != s.info.TableOID || !r.id.IsComplete() {
@@ -71,6 +76,9 @@ func (s *session) useCommitted(r *streamedRow) error {
 	}
 	stored, err := s.awaitCommitted(r.id, updated)
 	switch {
+	case !updated && postgres.HasCode(err, pgerrcode.TooManyConnections, pgerrcode.QueryCanceled):
+		s.skipComparisons(err)
+		return s.resumeReading()
 	case err != nil || stored.invisible:
 		return err
 	case stored.event == nil || stored.equals(r):
@@ -79,9 +87,19 @@ func (s *session) useCommitted(r *streamedRow) error {
 		r.event = stored.event
 		r.fault = stored.fault
 		s.window.KeepOrder(r.event)
-		s.rereadType(kind, r.id.ID())
+		if stored.sameXID || stored.laterCommand { // otherwise the next event of the type decides
+			s.rereadType(kind, r.id.ID())
+		}
 	}
 	return nil
+}
+
+// skipComparisons lets a stream continue that needs no other connection, and no query.
+func (s *session) skipComparisons(err error) {
+	if s.types.refusedAt.IsZero() {
+		s.log.Info("cannot compare events with their rows: publishing the inserted values", "error", err)
+	}
+	s.types.refusedAt = time.Now()
 }
 
 func (s *session) rereadType(kind eventType, row string) {
@@ -126,13 +144,17 @@ type storedRow struct {
 	pending   bool
 	large     bool // its payload was not read
 	sameXID   bool // that transaction has written this version, outside a savepoint
+
+	laterCommand bool // the transaction that has written this version had written before
+	commandLost  bool // that is unknown, because an update that was rolled back, such as the dry run, resets cmin
 }
 
 // mayBeCommitted reports whether the inserting transaction may have left this version. A savepoint has its own transaction
-// id, which SQL cannot tell from that of a later transaction. A later version of a pending row is what a poll would publish.
+// id, so SQL can tell it from a later transaction only if the update was that one's first write. In doubt, a pending row is
+// what a poll would publish. Any other may have been erased after publishing.
 func (v storedRow) mayBeCommitted(typeIsUpdated bool) bool {
-	erased := v.event.Payload == nil && !v.large
-	return v.sameXID || (!erased && (v.pending || typeIsUpdated))
+	erased := !v.large && slices.Contains([]string{"", "{}", "null"}, string(v.event.Payload))
+	return v.sameXID || (v.pending && !erased && (typeIsUpdated || v.laterCommand || v.commandLost))
 }
 
 func (v storedRow) equals(r *streamedRow) bool {
@@ -184,6 +206,8 @@ func (l *lookup) readCommitted(row checkpoint.Row, xid uint32) (stored storedRow
 	stored.pending = string(values[pendingColumn]) == "t"
 	stored.large = string(values[largeColumn]) == "t"
 	stored.sameXID = string(values[xminColumn]) == strconv.FormatUint(uint64(xid), 10)
+	stored.laterCommand = string(values[cminColumn]) != "0"
+	stored.commandLost = string(values[xmaxColumn]) != "0"
 	stored.event, stored.fault, err = l.decode(values)
 	return stored, err
 }

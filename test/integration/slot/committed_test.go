@@ -71,3 +71,33 @@ func TestCompleteRowsAreNotReadAgain(t *testing.T) {
 	streaming(t, f)
 	expect(t, f, "1 2")
 }
+
+func TestLaterEditDoesNotReplaceTheEvent(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	stop(t, f, streaming(t, f))
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', 'a', 'placed', '1' FROM generate_series(1, 100)")
+	f.DB.Exec(t, strings.Replace(insert(1), "placed", "paid", 1)+insert(1)) // the dry runs take the first 100 rows and the last
+	f.DB.Exec(t, "UPDATE outbox SET payload = CASE event_type WHEN 'paid' THEN '2' ELSE '{}' END::jsonb")
+
+	r := streaming(t, f)
+	for _, record := range f.Events(t, 102) {
+		if string(record.Value) != "1" {
+			t.Fatalf("topic %s has the payload %s, want 1", record.Topic, record.Value)
+		}
+	}
+	if strings.Contains(r.Log(), "the application changes rows") {
+		t.Error("the relay reads every event from the table")
+	}
+}
+
+func TestStreamContinuesAtTheConnectionLimit(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	role := f.UseRelayRole(t)
+	streaming(t, f)
+	f.DB.Exec(t, "ALTER ROLE "+role+" CONNECTION LIMIT 1")
+
+	f.DB.Exec(t, insert(1)+insert(2))
+	expect(t, f, "1 2")
+}
