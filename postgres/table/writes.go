@@ -19,6 +19,9 @@ type Writes struct {
 	NextXID uint32 // the first transaction id that was unassigned
 }
 
+// MostlyUnmarked reports whether many more rows were inserted and deleted than marked. Retention and cleanup jobs delete only marked rows.
+func (w Writes) MostlyUnmarked() bool { return min(w.Inserted, w.Deleted) > 2*w.Updated }
+
 // ReadWrites returns the statistics of the table and its partitions.
 func (o *Outbox) ReadWrites(ctx context.Context, conn *pgx.Conn, info Info) (w Writes, err error) {
 	err = postgres.Query(ctx, conn, `/* walrelay:write-statistics */

@@ -3,6 +3,7 @@ package slotlifecycle
 import (
 	"context"
 	"io"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -217,6 +218,41 @@ func TestDiskGuardSearchesTheSlotForDeletedRows(t *testing.T) {
 			must(t, err)
 			if _, kept := r.server.Slot(slotName); kept != c.keeps || (record.DeletedAt != 0) != c.keeps {
 				t.Errorf("%s: the slot is kept: %v, and its record is %+v", name, kept, record)
+			}
+		})
+	}
+}
+
+func TestDiskGuardGivesUpAFailingSearch(t *testing.T) {
+	for name, c := range map[string]struct {
+		marks int
+		keeps bool
+	}{
+		"retention deletes marked rows":    {marks: 100},
+		"the application deletes its rows": {keeps: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "")
+			r.recordSlot(t, 0)
+			r.server.Noise(2 << 20)
+			r.server.Flush()
+
+			r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("peek"), Params: []uint32{pgtype.TextOID, pgtype.TextOID, pgtype.TextOID, pgtype.Int4OID},
+				Run: func(*pgfake.Call) ([][]any, error) {
+					return nil, &pgfake.Error{Code: "53200", Message: "out of memory"}
+				}})
+			r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("write-statistics"), Columns: slices.Repeat([]pgfake.Column{{Name: "n", OID: pgtype.Int8OID}}, 6),
+				Run: func(*pgfake.Call) ([][]any, error) { return [][]any{{100, c.marks, 100, 0, 0, 0}}, nil }})
+
+			for range crashLimit {
+				if _, err := r.guard(t.Context()); err == nil {
+					t.Fatalf("%s: a failed search returns no error", name)
+				}
+			}
+
+			_, err := r.guard(t.Context())
+			if _, kept := r.server.Slot(slotName); kept != c.keeps {
+				t.Errorf("%s: the slot is kept: %v (%v)", name, kept, err)
 			}
 		})
 	}

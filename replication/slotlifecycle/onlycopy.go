@@ -1,9 +1,11 @@
 package slotlifecycle
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pglogrepl"
@@ -26,31 +28,40 @@ const (
 	// searchMessages bounds what the server buffers, on a disk that may be almost full. An event takes up to three.
 	searchMessages = 300_000
 
+	// searchWAL bounds the time of the search, during which the disk keeps filling.
+	searchWAL = 16 << 30
+
 	searchBatch = 10_000 // row ids per query
 )
 
 // searchSlot observes a delete if the slot has the only copy of an event. Decoding can fail or even crash the server. The
-// table's statistics then decide, and the result is an error unless they show that no row was deleted.
+// table's statistics then decide, and the result is an error unless they show that no row was deleted. Once the search
+// is given up, only deletes of unmarked rows count, or retention would keep the slot until the disk is full.
 func (ctl *Controller) searchSlot(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
-	failure := errors.New("decoding the slot has failed repeatedly")
-	if ctl.failedSearches.Load() < crashLimit && ctl.crashes.count < crashLimit {
-		var row string
-		row, failure = ctl.findDeleted(ctx, sql, info, status)
+	failure := errors.New("the slot cannot be searched completely")
+	givenUp := ctl.failedSearches.Load() >= crashLimit || ctl.crashes.count >= crashLimit
+	if !givenUp {
+		until := min(status.Current, status.ConfirmedFlush+searchWAL)
+		row, err := ctl.findDeleted(ctx, sql, info, until)
 		if row != "" {
 			ctl.ObserveDeletes(true)
 			ctl.log.Warn("the slot is kept, because it has the only copy of an event whose row was deleted", "slot", ctl.outbox.Names.Slot(), "row", row)
 			return ctl.storeDeletes(ctx, sql, info)
 		}
-		if failure == nil || ctx.Err() != nil {
-			return failure
+		if (err == nil && until == status.Current) || ctx.Err() != nil {
+			return cmp.Or(err, ctx.Err())
 		}
+
+		givenUp = err == nil
+		failure = cmp.Or(err, failure)
 		if !postgres.HasCode(failure, pgerrcode.ObjectInUse, pgerrcode.LockNotAvailable) {
 			ctl.failedSearches.Add(1)
 		}
 	}
 
 	writes, err := ctl.outbox.ReadWrites(ctx, sql, info)
-	if err == nil && writes.Deleted == 0 {
+	suspect := ctl.outbox.AfterPublish == checkpoint.Mark && !info.MarkMovesRows && writes.MostlyUnmarked()
+	if err == nil && (writes.Deleted == 0 || givenUp && !suspect) {
 		return nil
 	}
 	return fmt.Errorf("the slot may have the only copy of events whose rows were deleted (to drop it anyway, run %s): %w",
@@ -58,9 +69,15 @@ func (ctl *Controller) searchSlot(ctx context.Context, sql *pgx.Conn, info table
 }
 
 // findDeleted returns the id of a row that is gone although its event is unpublished, or "".
-func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (string, error) {
-	ids, xids, err := ctl.unpublishedRows(ctx, sql, info, status)
-	if err != nil || len(ids) == 0 {
+func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN) (string, error) {
+	isUnpublished, err := ctl.readUnpublished(ctx, sql, info)
+	if err != nil {
+		return "", err
+	}
+
+	rows, err := ctl.peekRows(ctx, sql, info, until)
+	rows = slices.DeleteFunc(rows, func(r slotRow) bool { return !isUnpublished(r) })
+	if err != nil || len(rows) == 0 {
 		return "", err
 	}
 
@@ -79,10 +96,15 @@ func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info tabl
 		"ARRAY(SELECT w.n FROM unnest($1::text[]::%s) WITH ORDINALITY w (id, n) WHERE %s)",
 		info.Model.IDArrayType(), gone)
 
-	for first := 0; first < len(ids); first += searchBatch {
+	for batch := range slices.Chunk(rows, searchBatch) {
+		var ids []string
+		for _, r := range batch {
+			ids = append(ids, r.row.ID())
+		}
+
 		var text string
 		var ordinals []int64
-		if err := postgres.Once(ctx, sql, query, ids[first:min(first+searchBatch, len(ids))]).Scan(&text, &ordinals); err != nil {
+		if err := postgres.Once(ctx, sql, query, ids).Scan(&text, &ordinals); err != nil {
 			return "", fmt.Errorf("look up the rows that the slot holds: %w", err)
 		}
 		snapshot, err := checkpoint.ParseSnapshot(text)
@@ -91,45 +113,55 @@ func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info tabl
 		}
 
 		for _, n := range ordinals {
-			if at := first + int(n) - 1; snapshot.Sees(xids[at]) {
-				return ids[at], nil
+			if r := batch[n-1]; snapshot.Sees(r.xid) && isUnpublished(r) { // a poll may have published and deleted it meanwhile
+				return r.row.ID(), nil
 			}
 		}
 	}
 	return "", nil
 }
 
-// unpublishedRows returns the first rows in the slot that are known not to be on Kafka, and the transaction of each.
-// Any other may have been deleted because it was published.
-func (ctl *Controller) unpublishedRows(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (ids []string, xids []uint32, err error) {
+// slotRow is an event in the slot.
+type slotRow struct {
+	row checkpoint.Row
+	at  outbox.Position
+	xid uint32
+}
+
+// readUnpublished returns a function that reports whether a row is known not to be on Kafka. Any other may have been deleted
+// because it was published.
+func (ctl *Controller) readUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info) (func(slotRow) bool, error) {
 	stored, err := ctl.stateTable.Read(ctx, sql, info)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	progress, err := ctl.stateTable.ReadProgress(ctx, sql, info, ctl.StreamName())
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
 	polls := stored.Phase == state.Polling || stored.Phase == state.Copying
-	isUnpublished := func(row checkpoint.Row, at outbox.Position) bool {
-		if at.LSN < pglogrepl.LSN(ctl.settledLSN.Load()) || at.Before(progress.Settled) || at.Before(progress.Published) {
+	return func(r slotRow) bool {
+		if r.at.LSN < pglogrepl.LSN(ctl.settledLSN.Load()) || r.at.Before(progress.Settled) || r.at.Before(progress.Published) {
 			return false
 		}
-		if !polls && at.LSN >= stored.Until {
+		if !polls && r.at.LSN >= stored.Until {
 			return true
 		}
-		polled, complete := ctl.polled.find(row.WithOrigin(info.IDGeneration.Value, 0), at.LSN, stored.Snapshot)
+		polled, complete := ctl.polled.find(r.row.WithOrigin(info.IDGeneration.Value, 0), r.at.LSN, stored.Snapshot)
 		return complete && !polled
-	}
+	}, nil
+}
 
+// peekRows returns the first events in the slot.
+func (ctl *Controller) peekRows(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN) (rows []slotRow, err error) {
 	d := decoder.New(ctl.outbox.Table, ctl.outbox.Columns, 0)
 	d.Read(info.Model.DecoderOptions)
 	d.Expect(info.Columns)
 	d.AcceptOutdated(info.Columns)
 
 	var at outbox.Position
-	err = ctl.slots.Peek(ctx, sql, status.Current, searchMessages, func(message []byte) error {
+	err = ctl.slots.Peek(ctx, sql, until, searchMessages, func(message []byte) error {
 		kind, err := d.Decode(message)
 		if err != nil && !errors.As(err, new(*decoder.RowError)) {
 			return err
@@ -140,14 +172,13 @@ func (ctl *Controller) unpublishedRows(ctx context.Context, sql *pgx.Conn, info 
 			at = outbox.Position{LSN: d.Begin().FinalLSN}
 		case decoder.KindInsert:
 			if ev := d.Event(); ev != nil && !ev.Published {
-				if row := checkpoint.RowOf(ev); row.ID() != "" && isUnpublished(row, at) {
-					ids = append(ids, row.ID())
-					xids = append(xids, d.Begin().XID)
+				if row := checkpoint.RowOf(ev); row.ID() != "" {
+					rows = append(rows, slotRow{row, at, d.Begin().XID})
 				}
 			}
 			at.Ordinal++
 		}
 		return nil
 	})
-	return ids, xids, err
+	return rows, err
 }
