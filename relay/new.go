@@ -207,6 +207,10 @@ func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) {
 		Sweep: o.Relay.SweepInterval, MaxUnsettled: o.unsettledRows(), SettleTimeout: o.Relay.ShutdownTimeout / 2, SettleRows: o.Internal.SettleRows,
 		HeldBytes: o.heldBytes(), OnTakeoverRequest: onTakeoverRequest, ReadsCommitted: s.mode == Auto,
 	})
+
+	o.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "walrelay_fallback_misses_rows", Help: "1 while this relay polls because it cannot stream, and has missed deleted rows within 15 minutes.",
+	}, func() float64 { return delivery.Bit(s.unseenError() != nil) }))
 }
 
 // setup returns the settings of the relay's shard.

@@ -39,7 +39,7 @@ type insertBalance struct {
 }
 
 // add takes a sample, and reports whether inserts are unaccounted for although all statistics have arrived.
-func (b *insertBalance) add(now time.Time, w table.Writes, settled int64) (suspect bool) {
+func (b *insertBalance) add(now time.Time, w table.Writes, settled int64, relayDeletes bool) (suspect bool) {
 	last := b.last
 	if now.Sub(b.began) > unseenWindow || w.Inserted < last.Inserted || w.Deleted < last.Deleted {
 		*b = insertBalance{began: now, first: w, last: w, settled: settled}
@@ -48,8 +48,9 @@ func (b *insertBalance) add(now time.Time, w table.Writes, settled int64) (suspe
 
 	b.last = w
 	b.accounted = max(settled-b.settled, w.Updated-b.first.Updated) // the updates include the marks of other shards
-	if b.first.Updated > 0 && now.Sub(b.began) < statisticsLag+unseenInterval {
-		return false // these inserts can be those of rows that were marked before the window
+	settledBefore := b.settled > 0 || b.first.Updated > 0 || (relayDeletes && b.first.Deleted > 0)
+	if settledBefore && now.Sub(b.began) < statisticsLag+unseenInterval {
+		return false // these inserts can be those of rows that were settled before the window
 	}
 
 	inserted := w.Inserted - last.Inserted
@@ -97,6 +98,9 @@ func (s *sources) watchUnseen(ctx context.Context) error {
 		if info.MarkMovesRows || (s.outbox.AfterPublish == checkpoint.Delete && !s.outbox.Shard.Whole()) {
 			return nil // the statistics cannot tell the work of the relays from that of the application
 		}
+		if info.Definition.PublicationFilter != "" || s.outbox.Pending != "" {
+			return nil // the deleted rows may have been no events
+		}
 
 		err := cmp.Or(s.host.queries, own).With(ctx, func(conn *pgx.Conn) (err error) {
 			wait, err = s.checkUnseen(ctx, conn, *info, &balance)
@@ -114,8 +118,12 @@ func (s *sources) watchUnseen(ctx context.Context) error {
 func (s *sources) checkUnseen(ctx context.Context, conn *pgx.Conn, info table.Info, balance *insertBalance) (time.Duration, error) {
 	settled := func() int64 { return int64(counterValue(s.shared.Metrics.Settled)) }
 	writes, err := s.outbox.ReadWrites(ctx, conn, info)
-	if err != nil || !balance.add(time.Now(), writes, settled()) {
+	relayDeletes := s.outbox.AfterPublish == checkpoint.Delete
+	if err != nil || !balance.add(time.Now(), writes, settled(), relayDeletes) {
 		return unseenInterval, err
+	}
+	if info.Version < 150000 && (relayDeletes || !writes.MostlyUnmarked()) {
+		return unseenInterval, nil // there, an idle backend withholds its statistics until its next transaction
 	}
 
 	suspect := *balance

@@ -31,7 +31,7 @@ func TestInsertBalance(t *testing.T) {
 		w := table.Writes{Inserted: 1e6, Updated: 1e6, Live: 1e6}
 		lost := false
 		for n := range int64(100) {
-			if b.add(now, w, n*c.settled) && b.unseen(n*c.kept, n*c.pending) > 0 {
+			if b.add(now, w, n*c.settled, false) && b.unseen(n*c.kept, n*c.pending) > 0 {
 				lost = true
 			}
 
@@ -44,6 +44,21 @@ func TestInsertBalance(t *testing.T) {
 		}
 		if lost != c.lost {
 			t.Errorf("%s: a loss is reported: %v, want %v", name, lost, c.lost)
+		}
+	}
+}
+
+// With RELAY_AFTER_PUBLISH=delete, no update shows that rows were settled before the window.
+func TestLateStatisticsOfSettledRowsAreNoLoss(t *testing.T) {
+	for _, settled := range []int64{0, 100} { // by the previous leader, or by this one
+		var b insertBalance
+		now := time.Now()
+		b.add(now, table.Writes{Inserted: 90, Deleted: 90}, settled, true)
+		for range 20 {
+			now = now.Add(unseenInterval)
+			if b.add(now, table.Writes{Inserted: 100, Deleted: 100}, settled, true) {
+				t.Fatalf("%d rows count as lost", b.unseen(0, 0))
+			}
 		}
 	}
 }

@@ -180,6 +180,14 @@ groups:
           description: 'For the error, run: walrelay status'
           runbook: docs/operate/runbook.md#outboxpipelinefailed
 
+      - alert: OutboxPollingMissesRows
+        expr: max by (namespace, job, pipeline) (walrelay_fallback_misses_rows) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'Rows of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} are deleted before a poll reads them'
+          description: 'For the reason why the relay cannot stream, run: walrelay status'
+          runbook: docs/operate/runbook.md#outboxpollingmissesrows
+
       - alert: OutboxKafkaLostRecords
         expr: sum by (namespace, job, pipeline) (increase(walrelay_sink_data_loss_total[1h])) > 0
         labels: {severity: critical}

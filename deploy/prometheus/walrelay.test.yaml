@@ -283,6 +283,22 @@ tests:
               description: 'For the waiting events, run: walrelay dead-letter list'
               runbook: docs/operate/runbook.md#outboxtopicunavailable
 
+  - name: OutboxPollingMissesRows fires for the affected job only, and resolves
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_fallback_misses_rows{job="shop"}', values: '0+0x5 1+0x14 0+0x10'}
+      - {series: 'walrelay_fallback_misses_rows{job="healthy"}', values: '0+0x30'}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: OutboxPollingMissesRows
+        exp_alerts:
+          - exp_labels: {job: shop, severity: critical}
+            exp_annotations:
+              summary: Rows of shop are deleted before a poll reads them
+              description: 'For the reason why the relay cannot stream, run: walrelay status'
+              runbook: docs/operate/runbook.md#outboxpollingmissesrows
+      - {eval_time: 25m, alertname: OutboxPollingMissesRows}
+
   - name: OutboxKafkaLostRecords fires for the affected job only, and resolves
     interval: 1m
     input_series:

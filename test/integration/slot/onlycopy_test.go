@@ -134,4 +134,7 @@ func TestFallbackThatMissesDeletedRowsIsNotReady(t *testing.T) {
 		f.DB.Exec(t, transient(1))
 		return strings.Contains(r.Status().Reason, "deletes rows before a poll reads them")
 	})
+	if r.Metric(t, "walrelay_fallback_misses_rows") != 1 {
+		t.Error("no metric shows the loss")
+	}
 }
