@@ -27,6 +27,8 @@ func (s selection) binaryDir() string {
 		dir = "integration"
 	case strings.HasPrefix(s.pkg.name(), "test/"):
 		dir = "test"
+	case strings.HasPrefix(s.pkg.name(), "cmd/"):
+		dir = "cmd"
 	}
 	return filepath.Join(s.pkg.root(), workDir, dir+strings.Join(s.buildFlags(), ""))
 }
