@@ -1,7 +1,9 @@
 package outbox
 
 import (
+	"crypto/rand"
 	"database/sql/driver"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -144,3 +146,14 @@ func (p payloadText) TextValue() (pgtype.Text, error) {
 	return pgtype.Text{String: string(p), Valid: true}, nil
 }
 func (p payloadText) Value() (driver.Value, error) { return string(p), nil }
+
+// newEventID returns a version 7 UUID (RFC 9562). It is time-ordered, which keeps index inserts
+// local.
+func newEventID(now time.Time) EventID {
+	var id EventID
+	rand.Read(id[:])
+	binary.BigEndian.PutUint64(id[:8], uint64(now.UnixMilli())<<16|uint64(id[6])<<8|uint64(id[7]))
+	id[6] = id[6]&0x0f | 0x70
+	id[8] = id[8]&0x3f | 0x80
+	return id
+}

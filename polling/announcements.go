@@ -2,6 +2,7 @@ package polling
 
 import (
 	"bytes"
+	"maps"
 	"slices"
 	"sync"
 
@@ -56,11 +57,7 @@ func (in *Inserts) Stop() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
-	for id := range in.announced {
-		if id != unknownID {
-			delete(in.announced, id)
-		}
-	}
+	maps.DeleteFunc(in.announced, func(id string, _ announcement) bool { return id != unknownID })
 }
 
 // Forget discards the polled rows, because the slot will not announce all of them.

@@ -17,12 +17,9 @@ import (
 // sweepRows limits the rows of one round of the reconciliation scan (sweep).
 const sweepRows = 10_000
 
-// errMissed ends a session whose sweep has found rows. The next session publishes them from the
+// ErrMissed ends a session whose sweep has found rows. The next session publishes them from the
 // table before it streams.
-var errMissed = errors.New("rows that were not in the stream are published from the table")
-
-// Swept reports whether a session ended because the reconciliation scan found rows to publish.
-func Swept(err error) bool { return errors.Is(err, errMissed) }
+var ErrMissed = errors.New("rows that were not in the stream are published from the table")
 
 // sweep is the reconciliation scan. It finds pending rows that the stream will never deliver, such
 // as those of an attached partition or those whose published_at was reset.
@@ -169,7 +166,7 @@ func (st *settling) publishMissed(missed []string) error {
 	st.source.metrics.swept.Add(float64(len(missed)))
 	st.log.Warn("rows were not in the stream: they are published from the table, late", "rows", len(missed), "first_row", missed[0],
 		"possible_cause", "the publication, the slot or published_at was changed by hand, or a partition was attached")
-	return errMissed
+	return ErrMissed
 }
 
 func (st *settling) newSweep() *sweep {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -26,10 +27,8 @@ type columnRef struct {
 
 // require registers a required column and returns its index.
 func (c *columns) require(name, setting string) (int, error) {
-	for segment := range strings.SplitSeq(name, ".") {
-		if segment == "" {
-			return 0, fmt.Errorf("%s: %s is not a column reference: use column, or column.field for a value inside JSON", setting, clip(name))
-		}
+	if slices.Contains(strings.Split(name, "."), "") {
+		return 0, fmt.Errorf("%s: %s is not a column reference: use column, or column.field for a value inside JSON", setting, clip(name))
 	}
 
 	at := c.addOptional(name, setting)

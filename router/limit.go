@@ -1,5 +1,7 @@
 package router
 
+import "fmt"
+
 // LimitExpansion makes Route stop building a value of more than limit bytes with ROUTER_EXPAND_JSON, and return
 // an *ExpansionError instead. A limit of 0 is none.
 //
@@ -22,3 +24,17 @@ func (d *debezium) checkSize(rec *Record, topic string) error {
 	}
 	return nil
 }
+
+// ExpansionError rejects a row whose record has grown too large to be sent.
+type ExpansionError struct {
+	Topic string
+	Limit int // bytes
+}
+
+func (e *ExpansionError) Error() string {
+	return fmt.Sprintf("topic %q: the record takes more than %d bytes with ROUTER_EXPAND_JSON: "+
+		"raise KAFKA_MAX_MESSAGE_BYTES, and the topic's max.message.bytes if that is lower", e.Topic, e.Limit)
+}
+
+// DeadLetter returns the topic and the error code, which are those of a record that the sink finds too large.
+func (e *ExpansionError) DeadLetter() (topic, code string) { return e.Topic, "too_large" }

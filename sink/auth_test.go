@@ -22,7 +22,10 @@ import (
 	"walrelay/sink/auth"
 )
 
-func secretOf(value string) auth.Secret { return auth.NewSecret(value, "") }
+func secretOf(value string) (s auth.Secret) {
+	_ = s.UnmarshalText([]byte(value)) // it cannot fail
+	return s
+}
 
 // Validation reports each mistake with the name of its variable.
 func TestSecurityIsValidated(t *testing.T) {

@@ -19,7 +19,6 @@ import (
 	"github.com/twmb/franz-go/pkg/sr"
 
 	"walrelay/router"
-	"walrelay/sink/auth"
 	"walrelay/sink/registry"
 	"walrelay/test/harness"
 )
@@ -152,7 +151,7 @@ func TestRegistryHeaders(t *testing.T) {
 	}))
 	defer s.Close()
 
-	cfg := registry.Config{URL: s.URL, Token: auth.NewSecret("token", "")}
+	cfg := registry.Config{URL: s.URL, Token: secretOf("token")}
 	if err := checkTopic(t, openRegistry(t, cfg), "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_HEADERS") {
 		t.Errorf("without headers: %v", err)
 	}
@@ -193,7 +192,8 @@ func TestRegistryMutualTLSAndToken(t *testing.T) {
 	}
 
 	tokenFile := filepath.Join(t.TempDir(), "token")
-	token := auth.NewSecret("expired", tokenFile)
+	token := secretOf("expired")
+	token.FromFile(tokenFile)
 	r := openRegistry(t, registry.Config{URL: s.URL, CAFile: ca.File, CertFile: client.CertFile, KeyFile: client.KeyFile, Token: token})
 	if err := fmt.Sprint(checkTopic(t, r, "t")); !strings.Contains(err, "HTTP 401") || strings.Contains(err, "expired") {
 		t.Errorf("old token: %v", err)

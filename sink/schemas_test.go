@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/sr/srfake"
 
 	"walrelay/router"
-	"walrelay/sink/auth"
 	"walrelay/sink/registry"
 )
 
@@ -148,7 +147,7 @@ func TestRegistryConfig(t *testing.T) {
 		{registry.Config{URL: "registry:8081"}, "ROUTER_SCHEMA_REGISTRY_URL is not a valid address"},
 		{registry.Config{URL: "http://u:secret@"}, "is not a valid address"},
 		{registry.Config{URL: "http://a:8081,b:8081"}, "is not a valid address"},
-		{registry.Config{URL: "https://u:secret@a", Token: auth.NewSecret("secret", "")}, "conflicts with the credentials"},
+		{registry.Config{URL: "https://u:secret@a", Token: secretOf("secret")}, "conflicts with the credentials"},
 		{registry.Config{URL: "https://a", CertFile: "relay.pem"}, "ROUTER_SCHEMA_REGISTRY_KEY_FILE is not set"},
 		{registry.Config{URL: "http://a", CAFile: "ca.pem"}, "does not use TLS"},
 		{registry.Config{Headers: "a=b"}, "ROUTER_SCHEMA_REGISTRY_HEADERS needs"},

@@ -41,11 +41,11 @@ type backgroundRetry struct {
 func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *batch.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
 	remainder := rt.remainder
 	rt.remainder = false
-	if remainder || !rt.shared.AllowsBackgroundRetry() || rows <= 1 {
+	if remainder || !rt.Shared.AllowsBackgroundRetry() || rows <= 1 {
 		return false, nil
 	}
 
-	r.fewRows = rows <= rt.batchRows
+	r.fewRows = rows <= rt.BatchRows
 	if r.fewRows {
 		fits, err := r.fitsOneBatch(ctx, conn, rows)
 		if err != nil {
@@ -56,9 +56,9 @@ func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *batch.LockedC
 		}
 	}
 
-	rt.shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
+	rt.Shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
 		"topics", topicdelay.First(topics), "topic_count", len(topics))
-	rt.shared.DeadLetters.Diversion.StartBackgroundRetry(r, topics)
+	rt.Shared.DeadLetters.Diversion.StartBackgroundRetry(r, topics)
 	return true, nil
 }
 
@@ -79,7 +79,7 @@ func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *batch.LockedCo
 func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.RetryHost) (delivery.RetryStatus, error) {
 	err := r.open(abortCtx, host)
 	if err != nil && r.conn == nil && r.fewRows && abortCtx.Err() == nil {
-		r.retrier.shared.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
+		r.retrier.Shared.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
 		r.retrier.remainder = true
 		return delivery.RetryFinished, nil
 	}
@@ -93,14 +93,14 @@ func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.
 	p.AlsoListed = host.Record.Unsettled
 	p.Record.Restore(host.Record)
 
-	before := rt.shared.Settled.Rows
+	before := rt.Shared.Settled.Rows
 	status, err := r.publishBatch(stopCtx, abortCtx)
 	if err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
 	}
 
-	published := rt.shared.Settled.Rows - before
-	rt.shared.DeadLetters.SetRows(rt.shared.DeadLetters.Rows() - int(published))
+	published := rt.Shared.Settled.Rows - before
+	rt.Shared.DeadLetters.SetRows(rt.Shared.DeadLetters.Rows() - int(published))
 
 	r.published += published
 	if status == delivery.RetryFinished {
@@ -122,7 +122,7 @@ func (r *backgroundRetry) open(ctx context.Context, host delivery.RetryHost) err
 	}
 
 	lock := func(ctx context.Context) error { return host.VerifyLock(ctx, conn) }
-	r.conn, err = r.retrier.batches.Borrow(ctx, conn, lock)
+	r.conn, err = r.retrier.Batches.Borrow(ctx, conn, lock)
 	if err != nil {
 		return err
 	}
@@ -185,7 +185,7 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 		return delivery.RetryWaiting
 	}
 
-	r.retrier.shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
+	r.retrier.Shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
 		"possible_cause", "another transaction has locked the rows; see pg_stat_activity")
 	return delivery.RetryFinished
 }
@@ -193,7 +193,7 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 // hasPendingOutboxRows reports whether the outbox row of a dead letter in the batch may be pending.
 // The host could read that row after its dead letter is published, and would queue it again.
 func (r *backgroundRetry) hasPendingOutboxRows(ctx context.Context, b *batch.Batch) (bool, error) {
-	if r.retrier.configured.AfterPublish == checkpoint.Keep && !r.retrier.polls() {
+	if r.retrier.Configured.AfterPublish == checkpoint.Keep && !r.retrier.Polls() {
 		return false, nil // such a stream settles no rows, and never reopens a dead letter
 	}
 

@@ -26,36 +26,36 @@ import (
 // More than one batch of dead letters is left to the session, which publishes them between its rows.
 func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info table.Info, paused []string,
 	lock func(context.Context) error) error {
-	if rt.shared.DeadLetters.Buffer == nil {
+	if rt.Shared.DeadLetters.Buffer == nil {
 		return rt.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
 	}
 
-	store := deadletter.For(rt.marking)
+	store := deadletter.For(rt.Marking)
 	table, why, err := store.ReadSchema(stopCtx, conn, info)
 	if err != nil {
 		return err
 	}
 
-	paused = slices.Concat(paused, rt.shared.DeadLetters.Diversion.Begin(why == "" && rt.shared.HasState()))
+	paused = slices.Concat(paused, rt.Shared.DeadLetters.Diversion.Begin(why == "" && rt.Shared.HasState()))
 	if why != "" {
-		rt.shared.DeadLetters.Buffer.Disable(why)
+		rt.Shared.DeadLetters.Buffer.Disable(why)
 		return rt.checkUnused(stopCtx, conn, why)
 	}
 
-	table.Writes.IncludeMarked = rt.shared.Guarantee.SettlesInOrder() && !rt.shared.HasState()
-	if rt.shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
+	table.Writes.IncludeMarked = rt.Shared.Guarantee.SettlesInOrder() && !rt.Shared.HasState()
+	if rt.Shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
 		table.Writes.Open += " and " + writesql.Synchronous
 	}
 
 	// The buffer is enabled early, so that a rejected retry does not halt the relay.
-	rt.shared.DeadLetters.Load(table.Writes, settle.BlockedKeys{}, delivery.Known{KeyFormat: table.KeyFormat})
+	rt.Shared.DeadLetters.Load(table.Writes, settle.BlockedKeys{}, delivery.Known{KeyFormat: table.KeyFormat})
 
 	if !table.HasRows {
-		rt.shared.DeadLetters.SetRows(0)
+		rt.Shared.DeadLetters.SetRows(0)
 		return nil
 	}
 
-	locked, err := rt.batches.Borrow(stopCtx, conn, lock)
+	locked, err := rt.Batches.Borrow(stopCtx, conn, lock)
 	if err != nil {
 		return fmt.Errorf("retry dead letters: %w", err)
 	}
@@ -70,11 +70,11 @@ func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info t
 // survey counts the dead letters. Between its ranges, it keeps the advisory lock and gives other pooled tables their turn.
 func (rt *Retrier) survey(ctx context.Context, locked *batch.LockedConn, table deadletter.Schema) (deadletter.Survey, error) {
 	yielded := time.Now()
-	return deadletter.For(rt.marking).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
+	return deadletter.For(rt.Marking).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
 		if time.Since(yielded) < maxSurveyTurn {
 			return nil
 		}
-		if err := rt.waiter.Wait(ctx, 0); err != nil {
+		if err := rt.Waiter.Wait(ctx, 0); err != nil {
 			return err
 		}
 		yielded = time.Now()
@@ -86,8 +86,8 @@ const maxSurveyTurn = 100 * time.Millisecond
 
 // loadDeadLetters reads what a session must know about the dead letters before it reads rows.
 func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn, table deadletter.Schema) error {
-	store := deadletter.For(rt.marking)
-	deadLetters := rt.shared.DeadLetters
+	store := deadletter.For(rt.Marking)
+	deadLetters := rt.Shared.DeadLetters
 	survey, err := rt.survey(ctx, locked, table)
 	if err != nil {
 		return err
@@ -114,8 +114,8 @@ func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn
 			return err
 		}
 		if unknown > 0 {
-			rt.shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
-				"remedy", "find it with "+rt.marking.Command("dead-letter list")+", correct the row, then run "+rt.marking.Command("dead-letter retry"))
+			rt.Shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
+				"remedy", "find it with "+rt.Marking.Command("dead-letter list")+", correct the row, then run "+rt.Marking.Command("dead-letter retry"))
 		}
 	}
 
@@ -128,33 +128,33 @@ func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn
 // A row stays pending if it was locked when it got its dead letter, and a later session may be able to publish it.
 // Skipping it instead would lose an event that its writer has corrected and sent again.
 func (rt *Retrier) Complete(ctx context.Context, conn *pgx.Conn, info table.Info, rows []checkpoint.Pending) error {
-	deadLetters := rt.shared.DeadLetters
+	deadLetters := rt.Shared.DeadLetters
 	if !deadLetters.HasUnblocking() {
 		return nil
 	}
 
 	published := deadLetters.TakeUnblocking(rows)
 	deadLetters.SetRows(deadLetters.Rows() - len(published))
-	return deadletter.For(rt.marking).MarkPublished(ctx, conn, info, published)
+	return deadletter.For(rt.Marking).MarkPublished(ctx, conn, info, published)
 }
 
 // checkUnused refuses to run without the dead-letter table while dead letters wait there.
 func (rt *Retrier) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
-	if rt.shared.Outbox.Temporary {
+	if rt.Shared.Outbox.Temporary {
 		return nil // a temporary table has no dead letters
 	}
 
-	warning, err := deadletter.For(rt.marking).CheckUnused(ctx, conn, why)
+	warning, err := deadletter.For(rt.Marking).CheckUnused(ctx, conn, why)
 	if warning != "" && !rt.warnedUnreadable {
 		rt.warnedUnreadable = true
-		rt.shared.Log.Warn(warning, "remedy", "apply the output of "+rt.marking.Command("migrate role")+", "+table.RoleNameAdvice)
+		rt.Shared.Log.Warn(warning, "remedy", "apply the output of "+rt.Marking.Command("migrate role")+", "+table.RoleNameAdvice)
 	}
 	return err
 }
 
 func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *batch.LockedConn, info table.Info, table deadletter.Schema,
 	paused []string) error {
-	store := deadletter.For(rt.configured)
+	store := deadletter.For(rt.Configured)
 	conn := locked.Conn
 	survey, err := rt.survey(stopCtx, locked, table)
 	if err != nil {
@@ -177,7 +177,7 @@ func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked 
 		return err
 	}
 
-	topics, rows, err := store.Publishable(stopCtx, conn, table, survey, rt.shared.DeadLetters.Buffer.BlocksKeys(), paused)
+	topics, rows, err := store.Publishable(stopCtx, conn, table, survey, rt.Shared.DeadLetters.Buffer.BlocksKeys(), paused)
 	if err != nil {
 		return err
 	}
@@ -192,7 +192,7 @@ func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked 
 	}
 
 	if rows == 0 && survey.Count(deadletter.RetryRequests) == 0 {
-		rt.shared.Publisher.Revalidate()
+		rt.Shared.Publisher.Revalidate()
 		return nil // a retry pass would read all blocked and paused rows in one statement
 	}
 
@@ -207,12 +207,12 @@ func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *batch
 		return err
 	}
 
-	r.publisher.AlsoListed = rt.shared.Leadership.Carried()
+	r.publisher.AlsoListed = rt.Shared.Leadership.Carried.Unsettled
 
 	// With RELAY_AFTER_PUBLISH=keep, only polling and a handover settle outbox rows.
-	r.adoptsRows = rt.shared.Guarantee.Transactional() && (rt.configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || rt.shared.Copying())
+	r.adoptsRows = rt.Shared.Guarantee.Transactional() && (rt.Configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || rt.Shared.Copying())
 	began := time.Now()
-	published := rt.shared.Settled.Rows
+	published := rt.Shared.Settled.Rows
 
 	filter := batch.ArrayLiteral(paused)
 	for more := true; more; {
@@ -228,36 +228,36 @@ func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *batch
 		return err
 	}
 
-	rt.logPublished(rt.shared.Settled.Rows-published, began)
+	rt.logPublished(rt.Shared.Settled.Rows-published, began)
 	return nil
 }
 
 // advance publishes the next batch of runRetryPass, and reports whether another may follow.
 func (r *retryPass) advance(stopCtx, abortCtx context.Context, survey deadletter.Survey, paused []byte) (more bool, err error) {
 	rt := r.retrier
-	b, err := rt.batches.PublishNext(stopCtx, abortCtx, r.publisher, paused)
+	b, err := rt.Batches.PublishNext(stopCtx, abortCtx, r.publisher, paused)
 	if err := r.finishBatch(abortCtx, err); err != nil {
 		return false, err
 	}
 
 	if b == nil {
-		return deadletter.For(rt.marking).Postpone(abortCtx, r.publisher.Conn.Conn, r.schema, survey, string(paused))
+		return deadletter.For(rt.Marking).Postpone(abortCtx, r.publisher.Conn.Conn, r.schema, survey, string(paused))
 	}
-	return true, rt.batches.YieldToPause(abortCtx, r.publisher, b)
+	return true, rt.Batches.YieldToPause(abortCtx, r.publisher, b)
 }
 
 func (rt *Retrier) logPublished(rows uint64, began time.Time) {
 	if rows > 0 {
-		rt.shared.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
+		rt.Shared.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
 	}
 }
 
 // selectDeadLetters selects the dead letters that meet a condition, oldest first.
 func (rt *Retrier) selectDeadLetters(info table.Info, schema *deadletter.Schema, where string) batch.Query {
-	from := rt.marking.Table.DeadLetters()
+	from := rt.Marking.Table.DeadLetters()
 	return batch.Query{
 		Table: from, Keys: schema.Keys, Order: []string{deadletter.OrderColumn}, Where: where,
 		FingerprintSQL: "to_regclass(" + postgres.Literal(from.SQL()) + ")::oid::text", Fingerprint: strconv.FormatUint(uint64(schema.OID), 10),
-		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(rt.shared.RowLimit),
+		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(rt.Shared.RowLimit),
 	}
 }

@@ -30,7 +30,7 @@ type discard struct {
 // applyDiscards applies the discard requests, or leaves many of them to the session. It does not do the latter if their keys
 // could keep the session from starting.
 func (rt *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	deadLetters := rt.shared.DeadLetters
+	deadLetters := rt.Shared.DeadLetters
 	d := &discard{retrier: rt, info: info, schema: schema, ranges: survey.With(deadletter.DiscardRequests)}
 	rows := survey.Count(deadletter.DiscardRequests)
 	if rows == 0 {
@@ -38,8 +38,8 @@ func (rt *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table
 	}
 
 	keysFit := !deadLetters.Buffer.BlocksKeys() || survey.Count(deadletter.OpenRows) <= int(deadLetters.KeyLimit)
-	if rows > deadletter.RangeRows && keysFit && rt.shared.AllowsBackgroundRetry() {
-		rt.shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
+	if rows > deadletter.RangeRows && keysFit && rt.Shared.AllowsBackgroundRetry() {
+		rt.Shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
 		deadLetters.Diversion.StartBackgroundRetry(d, nil)
 		return nil
 	}
@@ -49,8 +49,8 @@ func (rt *Retrier) applyDiscards(ctx context.Context, conn *pgx.Conn, info table
 }
 
 func (d *discard) apply(ctx context.Context, conn *pgx.Conn, r deadletter.Range) error {
-	store := deadletter.For(d.retrier.configured)
-	if d.retrier.configured.AfterPublish == checkpoint.Mark {
+	store := deadletter.For(d.retrier.Configured)
+	if d.retrier.Configured.AfterPublish == checkpoint.Mark {
 		if err := d.removeOutboxRows(ctx, store, conn, r); err != nil {
 			return err
 		}
@@ -81,7 +81,7 @@ func (d *discard) removeOutboxRows(ctx context.Context, store deadletter.Store, 
 		if !d.info.HasPublishedAt {
 			fix += "; then delete the rows, because they look published"
 		}
-		rt.shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", fix)
+		rt.Shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", fix)
 	}
 	return store.MarkDiscardedRows(ctx, conn, d.info, d.schema, r)
 }
@@ -105,7 +105,7 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.RetryHost) (_ 
 		return 0, fmt.Errorf("discard dead letters: %w", err)
 	}
 
-	deadLetters := d.retrier.shared.DeadLetters
+	deadLetters := d.retrier.Shared.DeadLetters
 	before := d.rows
 	if err := d.apply(abortCtx, d.conn, d.ranges[0]); err != nil {
 		return 0, err
@@ -117,7 +117,7 @@ func (d *discard) Step(_, abortCtx context.Context, host delivery.RetryHost) (_ 
 
 func (d *discard) Close() {
 	if d.rows > 0 {
-		d.retrier.shared.Log.Warn("discarded dead letters on request: they will not be published", "rows", d.rows)
+		d.retrier.Shared.Log.Warn("discarded dead letters on request: they will not be published", "rows", d.rows)
 		d.rows = 0
 	}
 	if d.conn != nil && !statement.IsShared(d.conn) {

@@ -35,7 +35,7 @@ type retryPass struct {
 
 // selectPublishable selects the dead letters that are ready to be published.
 func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) batch.Query {
-	where := deadletter.For(rt.configured).PublishableSQL(schema, rt.shared.DeadLetters.Buffer.BlocksKeys())
+	where := deadletter.For(rt.Configured).PublishableSQL(schema, rt.Shared.DeadLetters.Buffer.BlocksKeys())
 	q := rt.selectDeadLetters(info, schema.ForPublishing(), where)
 	q.Check = schema.CheckComplete
 	return q
@@ -43,14 +43,14 @@ func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) 
 
 // newRetryPass prepares a publisher whose filter is the paused topics.
 func (rt *Retrier) newRetryPass(ctx context.Context, conn *batch.LockedConn, info table.Info, schema deadletter.Schema) (r *retryPass, err error) {
-	store := deadletter.For(rt.configured)
+	store := deadletter.For(rt.Configured)
 	r = &retryPass{Settler: store.NewSettler(conn.Conn, info, schema), retrier: rt, info: info, schema: schema}
-	r.publisher, err = batch.NewPublisher(ctx, conn, rt.selectPublishable(info, schema), r, r, rt.record)
+	r.publisher, err = batch.NewPublisher(ctx, conn, rt.selectPublishable(info, schema), r, r, rt.Record)
 	if err != nil {
 		return nil, err
 	}
 
-	rt.shared.Publisher.Revalidate()
+	rt.Shared.Publisher.Revalidate()
 	return r, nil
 }
 
@@ -60,18 +60,18 @@ func (r *retryPass) Begin(b *batch.Batch) {
 		_ = r.Reject(b, ev, row, token, why) // always nil
 		return func(later *outbox.Event, _ uint64) bool { return !r.Admit(b, later, checkpoint.Row{}) }
 	}
-	b.Window.EnableResend(delivery.ResendOptions{CheckLease: r.retrier.shared.Lease.Check, Withdraw: withdraw})
+	b.Window.EnableResend(delivery.ResendOptions{CheckLease: r.retrier.Shared.Lease.Check, Withdraw: withdraw})
 }
 
 func (r *retryPass) Identify(ev *outbox.Event) checkpoint.Row { return r.schema.RowOf(ev) }
 
 func (r *retryPass) Admit(_ *batch.Batch, ev *outbox.Event, _ checkpoint.Row) bool {
-	deadLetters := r.retrier.shared.DeadLetters
+	deadLetters := r.retrier.Shared.DeadLetters
 	return r.blocked.Len() == 0 || !r.blocked.Blocks(deadLetters.Topic(ev), deadLetters.Key(ev), outbox.Position{})
 }
 
 func (r *retryPass) Reject(b *batch.Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
-	deadLetters := r.retrier.shared.DeadLetters
+	deadLetters := r.retrier.Shared.DeadLetters
 	cause := delivery.CauseOf(why)
 	topic := deadLetters.Topic(ev)
 	cause.Topic = cmp.Or(cause.Topic, topic)
@@ -102,13 +102,15 @@ func (r *retryPass) Settle(ctx context.Context, deadLetters []checkpoint.Pending
 	}
 
 	pending, err := r.pendingOutboxRows(ctx, deadLetters)
-	r.publisher.AlsoListed = r.retrier.shared.Leadership.CarryAlso(pending)
+	carried := &r.retrier.Shared.Leadership.Carried
+	carried.Unsettled = append(carried.Unsettled, pending...)
+	r.publisher.AlsoListed = carried.Unsettled
 	return outcomes, err
 }
 
 // pendingOutboxRows returns the pending outbox rows of the dead letters.
 func (r *retryPass) pendingOutboxRows(ctx context.Context, deadLetters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
-	o := r.retrier.marking
+	o := r.retrier.Marking
 	keys := r.info.Model.Keys
 	generation := r.info.IDGeneration.Value
 
@@ -155,19 +157,19 @@ func (r *retryPass) recordFailures(ctx context.Context) error {
 	var last *deadletter.Failure // the last poison row
 	poison := 0
 	for i, f := range r.failed {
-		rt.shared.DeadLetters.Buffer.MarkRejected(f.Row, nil)
+		rt.Shared.DeadLetters.Buffer.MarkRejected(f.Row, nil)
 		if f.Cause.Reason == settle.Poison {
 			last = &r.failed[i]
 			poison++
 		}
 	}
 
-	if err := deadletter.For(rt.marking).RecordFailures(ctx, r.publisher.Conn.Conn, r.schema, r.failed); err != nil {
+	if err := deadletter.For(rt.Marking).RecordFailures(ctx, r.publisher.Conn.Conn, r.schema, r.failed); err != nil {
 		return err
 	}
 
 	if last != nil {
-		rt.shared.Log.Warn("dead letters still cannot be published", "rows", poison, "row", last.Row.ID(), "event_id", last.Row.Event(), "error", last.Err)
+		rt.Shared.Log.Warn("dead letters still cannot be published", "rows", poison, "row", last.Row.ID(), "event_id", last.Row.Event(), "error", last.Err)
 	}
 
 	r.failed = r.failed[:0]

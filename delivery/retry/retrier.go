@@ -43,14 +43,7 @@ type Options struct {
 
 // Retrier lasts for the process. Only the active session's goroutine may use it.
 type Retrier struct {
-	shared     *delivery.Shared
-	batches    Batches
-	waiter     batch.Waiter
-	batchRows  int
-	polls      func() bool
-	record     *batch.Record
-	configured *table.Outbox
-	marking    *table.Outbox
+	Options
 
 	// remainder is set if a background retry has left its last dead letters to the next session. That session checks the
 	// table, so an outdated value is harmless. It must survive delivery.Shared.Admit, or relays that take turns would each
@@ -65,15 +58,4 @@ type Retrier struct {
 }
 
 // New returns a Retrier without connecting.
-func New(o Options) *Retrier {
-	return &Retrier{
-		shared:     o.Shared,
-		waiter:     o.Waiter,
-		batches:    o.Batches,
-		batchRows:  o.BatchRows,
-		polls:      o.Polls,
-		record:     o.Record,
-		configured: o.Configured,
-		marking:    o.Marking,
-	}
-}
+func New(o Options) *Retrier { return &Retrier{Options: o} }

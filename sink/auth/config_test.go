@@ -33,7 +33,7 @@ func TestSecretIsReloaded(t *testing.T) {
 		}
 	}
 
-	s := NewSecret("first", path)
+	s := Secret{value: "first", path: path}
 	f := NewSecretFile(s, "KAFKA_SASL_PASSWORD", slog.New(slog.NewTextHandler(&log, nil)))
 	expect := func(want string, warnings int) {
 		t.Helper()

@@ -11,9 +11,6 @@ import (
 // Secret is a password or token. It is redacted when it is formatted.
 type Secret struct{ value, path string }
 
-// NewSecret returns a secret whose value was read from path, unless that is empty.
-func NewSecret(value, path string) Secret { return Secret{value: value, path: path} }
-
 func (Secret) String() string     { return "(secret)" }
 func (s Secret) GoString() string { return s.String() }
 
