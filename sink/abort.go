@@ -37,7 +37,7 @@ func (txs *transactions) abort(ctx context.Context, err error) error {
 	if isFenced(err) {
 		txs.p.log.Warn("kafka fenced the transactional producer", "transactional_id", txs.id(), "error", err,
 			"possible_cause", fmt.Sprintf("another relay became the leader, a transaction exceeded %v, "+
-				"Kafka expired the transactional id of an idle relay, or a relay for a copy of this database uses the same KAFKA_TRANSACTIONAL_ID", transactionTimeout))
+				"Kafka expired the transactional id of an idle relay, or a relay for a copy of this database uses the same KAFKA_TRANSACTIONAL_ID", TransactionTimeout))
 	}
 
 	return txs.failure()

@@ -45,7 +45,7 @@ func (p *Producer) writeBarrier(ctx context.Context, client *kgo.Client) (checkp
 		}
 
 		err = p.checkQuota(err)
-		p.failures.recordError(checkpointTopic, err)
+		p.failures.recordError(CheckpointTopic, err)
 		if errors.Is(err, errOverQuota) {
 			return log, err
 		}
@@ -61,7 +61,7 @@ func (p *Producer) barrierHint(err error) string {
 	case kafka == kerr.TopicAuthorizationFailed:
 		return "check that the relay's user has Write on the topic"
 	case kafka == kerr.NotEnoughReplicas:
-		return p.noteNotEnoughReplicas(checkpointTopic)
+		return p.noteNotEnoughReplicas(CheckpointTopic)
 	case kafka.Retriable:
 		return retriableHint(kafka.Message)
 	}
@@ -79,7 +79,7 @@ func (l checkpointLog) appendTombstone(ctx context.Context) (int64, error) {
 	partition.Records = tombstoneBatch(barrierKey, time.Now())
 
 	topic := kmsg.NewProduceRequestTopic()
-	topic.Topic = checkpointTopic
+	topic.Topic = CheckpointTopic
 	topic.TopicID = l.topicID // required only from Kafka 4.1, where every topic has one
 	topic.Partitions = append(topic.Partitions, partition)
 

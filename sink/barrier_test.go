@@ -33,7 +33,7 @@ func (s *staleReads) install(t *testing.T, k *kafka) {
 		partition := kmsg.NewListOffsetsResponseTopicPartition()
 		partition.Offset = s.end
 		response := request.ResponseKind().(*kmsg.ListOffsetsResponse)
-		response.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: checkpointTopic, Partitions: []kmsg.ListOffsetsResponseTopicPartition{partition}}}
+		response.Topics = []kmsg.ListOffsetsResponseTopic{{Topic: CheckpointTopic, Partitions: []kmsg.ListOffsetsResponseTopicPartition{partition}}}
 
 		wantsEnd := request.(*kmsg.ListOffsetsRequest).Topics[0].Partitions[0].Timestamp == -1
 		return response, nil, wantsEnd && s.offsets.Load()
@@ -82,7 +82,7 @@ func TestFormerLeaderCannotMislead(t *testing.T) {
 					to.wait(t, int(token))
 				}
 
-				stale := &staleReads{end: k.end(t, checkpointTopic) + 1 - offsets} // the next Resume adds the abort marker
+				stale := &staleReads{end: k.end(t, CheckpointTopic) + 1 - offsets} // the next Resume adds the abort marker
 				stale.install(t, k)
 				stale.offsets.Store(true)
 				if s := r.resume(t, "shard"); s.Position.XID != 2 {

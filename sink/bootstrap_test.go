@@ -108,7 +108,7 @@ func TestSessionAfterFailedRenewalFollowsDNS(t *testing.T) {
 	s, dns := startThroughAlias(t)
 	s.failRenewal()
 	green := startKafka3(t, "green")
-	green.create(t, checkpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
+	green.create(t, CheckpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
 	dns.targets.Store(bootstrapAlias, green.brokers[0])
 
 	if saved := s.resume(t, "shard"); saved.Position.XID != 0 {

@@ -15,10 +15,10 @@ import (
 	"walrelay/sink/kafkafetch"
 )
 
-// checkpointTopic stores each relay's checkpoint, keyed by transactional id. Only partition 0 is
-// used, so that adding partitions cannot hide a checkpoint.
+// CheckpointTopic stores the checkpoint of each exactly-once relay, keyed by transactional id. Only
+// partition 0 is used, so that adding partitions cannot hide a checkpoint.
 const (
-	checkpointTopic     = "walrelay.checkpoints"
+	CheckpointTopic     = "walrelay.checkpoints"
 	checkpointPartition = 0
 
 	// Maximum checkpoint size in bytes. A checkpoint lists the rows that are published but not yet
@@ -55,7 +55,7 @@ func checkpointConfig(minimal bool) TopicConfig {
 type checkpointPartitioner struct{ kgo.Partitioner }
 
 func (p checkpointPartitioner) ForTopic(name string) kgo.TopicPartitioner {
-	if name == checkpointTopic {
+	if name == CheckpointTopic {
 		return kgo.ManualPartitioner().ForTopic(name) // a checkpoint leaves Record.Partition at 0
 	}
 	return p.Partitioner.ForTopic(name)
@@ -74,17 +74,17 @@ func locateCheckpoints(ctx context.Context, client *kgo.Client) (checkpointLog, 
 	defer done()
 
 	admin := kadm.NewClient(client)
-	start, err := checkpointOffset(admin.ListStartOffsets(ctx, checkpointTopic))
+	start, err := checkpointOffset(admin.ListStartOffsets(ctx, CheckpointTopic))
 	if err != nil {
 		return checkpointLog{}, err
 	}
 
-	topics, err := admin.ListTopics(ctx, checkpointTopic)
+	topics, err := admin.ListTopics(ctx, CheckpointTopic)
 	if err != nil {
 		return checkpointLog{}, err
 	}
 
-	t := topics[checkpointTopic]
+	t := topics[CheckpointTopic]
 	if t.Err != nil {
 		return checkpointLog{}, t.Err
 	}
@@ -98,7 +98,7 @@ func checkpointOffset(offsets kadm.ListedOffsets, err error) (int64, error) {
 		return 0, err
 	}
 
-	listed, ok := offsets.Lookup(checkpointTopic, checkpointPartition)
+	listed, ok := offsets.Lookup(CheckpointTopic, checkpointPartition)
 	if !ok {
 		return 0, kerr.UnknownTopicOrPartition
 	}
@@ -115,7 +115,7 @@ func peekCheckpoint(ctx context.Context, client *kgo.Client, key string) ([]byte
 		return nil, err
 	}
 
-	log.end, err = checkpointOffset(kadm.NewClient(client).ListEndOffsets(limited, checkpointTopic))
+	log.end, err = checkpointOffset(kadm.NewClient(client).ListEndOffsets(limited, CheckpointTopic))
 	if err != nil {
 		return nil, err
 	}
@@ -145,7 +145,7 @@ func (l checkpointLog) last(ctx context.Context, key string) ([]byte, error) {
 // from there to the log's end only to find a transaction marker.
 func (l checkpointLog) scan(ctx context.Context, key string, from, to int64) ([]byte, error) {
 	found := committedValue{open: make(map[int64]*kgo.Record)}
-	opts := kgo.ProcessFetchPartitionOpts{KeepControlRecords: true, Offset: from, Topic: checkpointTopic, Partition: checkpointPartition}
+	opts := kgo.ProcessFetchPartitionOpts{KeepControlRecords: true, Offset: from, Topic: CheckpointTopic, Partition: checkpointPartition}
 	for opts.Offset < to || (len(found.open) > 0 && opts.Offset < l.end) {
 		partition, err := l.fetch(ctx, opts.Offset)
 		if err != nil {
@@ -220,7 +220,7 @@ func (l checkpointLog) fetch(ctx context.Context, offset int64) (*kmsg.FetchResp
 	defer done()
 
 	req := kafkafetch.Request{
-		Topic:     checkpointTopic,
+		Topic:     CheckpointTopic,
 		TopicID:   l.topicID,
 		Partition: checkpointPartition,
 		Offset:    offset,

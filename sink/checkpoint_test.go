@@ -38,7 +38,7 @@ func TestLastCheckpointIsFound(t *testing.T) {
 	if err := open.BeginTransaction(); err != nil {
 		t.Fatal(err)
 	}
-	if err := open.ProduceSync(t.Context(), &kgo.Record{Topic: checkpointTopic, Key: []byte("open")}).FirstErr(); err != nil {
+	if err := open.ProduceSync(t.Context(), &kgo.Record{Topic: CheckpointTopic, Key: []byte("open")}).FirstErr(); err != nil {
 		t.Fatal(err)
 	}
 
@@ -166,7 +166,7 @@ func TestAdviceForDamagedCheckpointTopic(t *testing.T) {
 		c.TopicCreate = false
 		c.UnknownTopicWait = 0
 	})
-	if err := p.awaitTopic(t.Context(), checkpointTopic); err == nil || !strings.Contains(p.log.String(), create) {
+	if err := p.awaitTopic(t.Context(), CheckpointTopic); err == nil || !strings.Contains(p.log.String(), create) {
 		t.Errorf("got error %v, and no complete command in the log", err)
 	}
 }
@@ -185,7 +185,7 @@ func TestCheckpointSearchBounds(t *testing.T) {
 
 	var records []*kgo.Record
 	for _, value := range [][]byte{large, []byte("own"), []byte("successor")} {
-		r := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: value}
+		r := &kgo.Record{Topic: CheckpointTopic, Key: []byte(key), Value: value}
 		if err := k.client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
 			t.Fatal(err)
 		}
@@ -207,7 +207,7 @@ func TestCheckpointSearchFollowsMarker(t *testing.T) {
 	k := startFake(t)
 	key := name(t, "key")
 	startExactlyOnce(t, k, nil).resume(t, key)                                                                          // creates the topic
-	aborted := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: make([]byte, checkpointFetchBytes+100_000)} // fills a fetch
+	aborted := &kgo.Record{Topic: CheckpointTopic, Key: []byte(key), Value: make([]byte, checkpointFetchBytes+100_000)} // fills a fetch
 	client, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.TransactionalID(key), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	if err != nil {
 		t.Fatal(err)
@@ -242,7 +242,7 @@ func (k *kafka) writeCheckpoints(t *testing.T, key, script string) (offset int64
 
 	open := false
 	for step := range strings.FieldsSeq(script) {
-		record := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: []byte(step)}
+		record := &kgo.Record{Topic: CheckpointTopic, Key: []byte(key), Value: []byte(step)}
 		switch {
 		case step == "commit", step == "abort":
 			open = false
@@ -290,12 +290,12 @@ func TestOnlyCommittedCheckpointCounts(t *testing.T) {
 			t.Errorf("after %q, the relay reads %q with error %v, want %q", script, got, err, want)
 		}
 
-		before := k.end(t, checkpointTopic)
+		before := k.end(t, CheckpointTopic)
 		got, err = peekCheckpoint(t.Context(), k.client, script)
 		if err != nil || string(got) != want {
 			t.Errorf("after %q, doctor reads %q with error %v, want %q", script, got, err, want)
 		}
-		if k.end(t, checkpointTopic) != before {
+		if k.end(t, CheckpointTopic) != before {
 			t.Error("doctor has written to the topic")
 		}
 	}
@@ -329,9 +329,9 @@ func TestCheckpointSurvivesCompaction(t *testing.T) {
 		r.resume(t, "shard")
 	}
 
-	before := k.fake.PartitionInfo(checkpointTopic, checkpointPartition).NumBytes
+	before := k.fake.PartitionInfo(CheckpointTopic, checkpointPartition).NumBytes
 	k.fake.Compact()
-	if after := k.fake.PartitionInfo(checkpointTopic, checkpointPartition).NumBytes; after >= before {
+	if after := k.fake.PartitionInfo(CheckpointTopic, checkpointPartition).NumBytes; after >= before {
 		t.Fatalf("compaction has left %d of %d bytes", after, before)
 	}
 	if got, err := r.readCheckpoint(t.Context(), k.client, "key"); err != nil || string(got) != "b" {

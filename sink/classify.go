@@ -70,7 +70,7 @@ func classifyCode(err *kerr.Error) Class {
 
 	// Missing cluster-wide ACLs. Brokers before 2.8 require IdempotentWrite on the cluster.
 	case kerr.ClusterAuthorizationFailed, kerr.TransactionalIDAuthorizationFailed,
-		// transaction.max.timeout.ms is below transactionTimeout.
+		// transaction.max.timeout.ms is below TransactionTimeout.
 		kerr.InvalidTransactionTimeout,
 		// zstd requires Kafka 2.1.
 		kerr.UnsupportedCompressionType:

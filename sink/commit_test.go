@@ -21,9 +21,9 @@ import (
 func TestForgottenProducerCommitsAllOrNothing(t *testing.T) {
 	const busy, quiet = "busy", "quiet"
 	k := startFake(t, kfake.NumBrokers(2), kfake.SeedTopics(1, busy, quiet))
-	k.create(t, checkpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
+	k.create(t, CheckpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
 
-	for topic, node := range map[string]int32{busy: 0, checkpointTopic: 0, quiet: 1} {
+	for topic, node := range map[string]int32{busy: 0, CheckpointTopic: 0, quiet: 1} {
 		if err := k.fake.MoveTopicPartition(topic, 0, node); err != nil {
 			t.Fatal(err)
 		}

@@ -26,7 +26,7 @@ func (c *Config) newTopic(name string, minimal bool) kmsg.CreateTopicsRequestTop
 	topic.ReplicationFactor = c.TopicReplicationFactor
 
 	settings := c.TopicConfig
-	if name == checkpointTopic {
+	if name == CheckpointTopic {
 		topic.NumPartitions = 1
 		settings = checkpointConfig(minimal)
 	}
@@ -44,7 +44,7 @@ func (c *Config) newTopic(name string, minimal bool) kmsg.CreateTopicsRequestTop
 // createCommand returns the command with which an operator creates a topic.
 func (c *Config) createCommand(name string, brokers int) string {
 	command := c.toolCommand("kafka-topics.sh") + " --create --topic " + name
-	if name == checkpointTopic {
+	if name == CheckpointTopic {
 		command += " --partitions 1 --config cleanup.policy=compact"
 	}
 	return command + newtopic.ReplicationFlags(c.newTopic(name, true), brokers)
@@ -100,7 +100,7 @@ func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
 			ts.retryCreate(t, err, took)
 		case errors.Is(err, kerr.TopicAlreadyExists) || kerr.IsRetriable(err):
 			ts.notReady(t, err) // created concurrently, or the controller is busy
-		case t.name == checkpointTopic && !t.minimalConfig && (errors.Is(err, kerr.InvalidConfig) || errors.Is(err, kerr.PolicyViolation)):
+		case t.name == CheckpointTopic && !t.minimalConfig && (errors.Is(err, kerr.InvalidConfig) || errors.Is(err, kerr.PolicyViolation)):
 			t.minimalConfig = true
 			ts.notReady(t, err) // retry with the minimal configuration
 		case errors.Is(err, kerr.InvalidTopicException):

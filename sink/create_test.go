@@ -45,12 +45,12 @@ func TestCheckpointTopicOnManagedService(t *testing.T) {
 	k := startFake(t)
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.PolicyViolation, Count: 1})
 	p := start(t, k, nil)
-	p.mustQueue(0, checkpointTopic, "k", "v")
+	p.mustQueue(0, CheckpointTopic, "k", "v")
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
 		t.Fatalf("failed: %v", failed)
 	}
 
-	configs, err := k.admin.DescribeTopicConfigs(t.Context(), checkpointTopic)
+	configs, err := k.admin.DescribeTopicConfigs(t.Context(), CheckpointTopic)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestCreatedTopicsAreReplicated(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.NumBrokers(3))
 	p := start(t, k, nil)
-	for token, topic := range []string{"events", checkpointTopic} {
+	for token, topic := range []string{"events", CheckpointTopic} {
 		p.send(uint64(token), topic, "k", "v")
 		if info := p.topics.get(topic).info.Load(); info.replicas != 3 || info.minInSync != 2 {
 			t.Errorf("%s has %d replicas and min.insync.replicas=%d", topic, info.replicas, info.minInSync)
@@ -83,7 +83,7 @@ func TestCreatedTopicsAreReplicated(t *testing.T) {
 
 // The router cannot import this package, so it has its own copy of the name.
 func TestRouterReservesTheCheckpointTopic(t *testing.T) {
-	if router.CheckTopic(checkpointTopic) == nil {
-		t.Errorf("an event can go to %s", checkpointTopic)
+	if router.CheckTopic(CheckpointTopic) == nil {
+		t.Errorf("an event can go to %s", CheckpointTopic)
 	}
 }

@@ -10,12 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// CheckpointTopic stores the checkpoints of relays with RELAY_DELIVERY=exactly-once.
-const CheckpointTopic = checkpointTopic
-
-// TransactionTimeout is the timeout that the producer requests for its Kafka transactions.
-const TransactionTimeout = transactionTimeout
-
 // NewTopic returns the request that the producer passes to newtopic.Create. For CheckpointTopic it has
 // only the settings that the producer cannot do without.
 func (c *Config) NewTopic(name string) kmsg.CreateTopicsRequestTopic { return c.newTopic(name, true) }
@@ -32,7 +26,7 @@ func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard 
 	key := c.transactionalID(shard)
 	value, err := peekCheckpoint(ctx, client, key)
 	if isLastingReadError(err) {
-		return fmt.Sprintf("topic %s cannot be read: %v", checkpointTopic, err), c.unreadableTopicHint(err, len(client.DiscoveredBrokers())), nil
+		return fmt.Sprintf("topic %s cannot be read: %v", CheckpointTopic, err), c.unreadableTopicHint(err, len(client.DiscoveredBrokers())), nil
 	}
 	if err != nil {
 		return "", "", err
@@ -66,7 +60,7 @@ func (c *Config) unreadableTopicHint(err error, brokers int) string {
 		return "see the log of the broker that leads its partition 0"
 	}
 
-	create := "create it again (" + c.createCommand(checkpointTopic, brokers) + ")"
+	create := "create it again (" + c.createCommand(CheckpointTopic, brokers) + ")"
 	if c.TopicCreate {
 		create += " unless their ACLs let them do that"
 	}

@@ -112,7 +112,7 @@ func (txs *transactions) leaveEpoch(ctx context.Context, used producerEpoch) err
 
 	value, err := txs.p.readCheckpoint(ctx, txs.p.client.Load(), txs.id())
 	if err != nil {
-		return fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
+		return fmt.Errorf("read the checkpoint from topic %s: %w", CheckpointTopic, err)
 	}
 	if !bytes.Equal(value, txs.encoded) {
 		return errOtherCheckpoint

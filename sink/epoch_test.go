@@ -36,8 +36,8 @@ func startEventStream(t *testing.T, versions *kversion.Versions) *eventStream {
 }
 
 func startEventStreamOn(t *testing.T, k *kafka, change func(*Config), opts ...kgo.Opt) *eventStream {
-	k.create(t, checkpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
-	if err := errors.Join(k.fake.MoveTopicPartition(checkpointTopic, 0, 0), k.fake.MoveTopicPartition("events", 0, 1)); err != nil {
+	k.create(t, CheckpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
+	if err := errors.Join(k.fake.MoveTopicPartition(CheckpointTopic, 0, 0), k.fake.MoveTopicPartition("events", 0, 1)); err != nil {
 		t.Fatal(err)
 	}
 
@@ -111,7 +111,7 @@ func TestLateCommitEndsNoOtherTransaction(t *testing.T) {
 
 func (s *eventStream) awaitOpenCheckpoint() {
 	for deadline := time.Now().Add(waitTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		if p := s.k.fake.PartitionInfo(checkpointTopic, checkpointPartition); p.LastStableOffset < p.HighWatermark {
+		if p := s.k.fake.PartitionInfo(CheckpointTopic, checkpointPartition); p.LastStableOffset < p.HighWatermark {
 			return
 		}
 	}

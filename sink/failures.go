@@ -197,7 +197,7 @@ func (p *Producer) Oldest() time.Duration { return p.ages.oldest() }
 // number. It omits the checkpoint topic.
 func (p *Producer) Topics(limit int) (names []string, all int) {
 	for _, t := range p.topics.all() {
-		if t.name != checkpointTopic {
+		if t.name != CheckpointTopic {
 			names = append(names, t.name)
 		}
 	}

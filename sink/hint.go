@@ -123,7 +123,7 @@ func (txs *transactions) hintRequest(client *kgo.Client, epoch producerEpoch) *k
 		}
 	}
 
-	add(checkpointTopic, checkpointPartition)
+	add(CheckpointTopic, checkpointPartition)
 	for _, e := range txs.unsent {
 		if partition, ok := e.hintedPartition(); ok {
 			add(e.Record.Topic, partition)

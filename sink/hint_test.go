@@ -34,11 +34,11 @@ type hintedStream struct {
 // startHintedStream puts the checkpoints on broker 0, and the replicated topic "events" on broker 1.
 func startHintedStream(t *testing.T, versions *kversion.Versions) *hintedStream {
 	k, _ := startVirtualFake(t, kfake.Ports(9092, 9093), kfake.MaxVersions(versions))
-	k.create(t, checkpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
+	k.create(t, CheckpointTopic, 1, map[string]string{"cleanup.policy": "compact"})
 	if _, err := k.admin.CreateTopic(t.Context(), 1, 2, nil, "events"); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(k.fake.MoveTopicPartition(checkpointTopic, 0, 0), k.fake.MoveTopicPartition("events", 0, 1)); err != nil {
+	if err := errors.Join(k.fake.MoveTopicPartition(CheckpointTopic, 0, 0), k.fake.MoveTopicPartition("events", 0, 1)); err != nil {
 		t.Fatal(err)
 	}
 

@@ -15,7 +15,7 @@ const (
 	maxExtension             = 2 * time.Second
 	supplyCheckInterval      = 20 * time.Millisecond
 
-	safeTransactionTime = transactionTimeout / 4
+	safeTransactionTime = TransactionTimeout / 4
 
 	// After a timeout or throttling, a fast transaction does not prove that a larger one is safe:
 	// quotas allow bursts.
@@ -58,7 +58,7 @@ func (p *pacing) congested() {
 	p.congestedAt = time.Now()
 }
 
-// timedOut shrinks the limit after a transaction has exceeded transactionTimeout, or a quota of Event Hubs.
+// timedOut shrinks the limit after a transaction has exceeded TransactionTimeout, or a quota of Event Hubs.
 func (p *pacing) timedOut() {
 	p.congested()
 	p.limit = max(p.limit/2, minTransactionBytes)

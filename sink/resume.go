@@ -30,7 +30,7 @@ func (txs *transactions) clientOptions() []kgo.Opt {
 	return []kgo.Opt{
 		kgo.TransactionalID(id),
 		kgo.WithHooks(&txs.route, txs.hints),
-		kgo.TransactionTimeout(transactionTimeout),
+		kgo.TransactionTimeout(TransactionTimeout),
 		kgo.ConcurrentTransactionsBackoff(concurrentBackoff),
 		kgo.RecordPartitioner(checkpointPartitioner{txs.p.cfg.Partitioner.forClient()}),
 	}
@@ -70,14 +70,14 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Record,
 	if _, err := ts.fence(limited, seeds); err != nil {
 		return checkpoint.Record{}, err
 	}
-	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
+	if err := p.awaitTopic(limited, CheckpointTopic); err != nil {
 		return checkpoint.Record{}, fmt.Errorf("open the exactly-once checkpoint topic: %w", err)
 	}
 
 	value, err := p.readCheckpoint(ctx, p.client.Load(), ts.id())
 	if err != nil {
-		p.topics.get(checkpointTopic).info.Store(nil) // look it up again: it may have been deleted
-		return checkpoint.Record{}, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
+		p.topics.get(CheckpointTopic).info.Store(nil) // look it up again: it may have been deleted
+		return checkpoint.Record{}, fmt.Errorf("read the checkpoint from topic %s: %w", CheckpointTopic, err)
 	}
 
 	saved, err := parseCheckpoint(ts.id(), value)
@@ -132,7 +132,7 @@ func parseCheckpoint(key string, value []byte) (checkpoint.Record, error) {
 
 	saved, err := checkpoint.ParseRecord(value)
 	if err != nil {
-		return saved, fmt.Errorf("the checkpoint %s in topic %s cannot be read: %w", key, checkpointTopic, err)
+		return saved, fmt.Errorf("the checkpoint %s in topic %s cannot be read: %w", key, CheckpointTopic, err)
 	}
 	return saved, nil
 }
@@ -171,7 +171,7 @@ func (p *Producer) producerIDError(id string, err error) error {
 	case errors.Is(err, kerr.ConcurrentTransactions), errors.Is(err, context.DeadlineExceeded):
 		hint = ": check that all brokers are running: Kafka cannot end the previous transaction while its coordinator or one of its partitions is unavailable"
 	case errors.Is(err, kerr.InvalidTransactionTimeout):
-		hint = fmt.Sprintf(": raise the brokers' transaction.max.timeout.ms to %d or more, or set RELAY_DELIVERY=at-least-once", transactionTimeout.Milliseconds())
+		hint = fmt.Sprintf(": raise the brokers' transaction.max.timeout.ms to %d or more, or set RELAY_DELIVERY=at-least-once", TransactionTimeout.Milliseconds())
 	}
 	return fmt.Errorf("begin transactions as %s: %w%s", id, err, hint)
 }

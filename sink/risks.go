@@ -82,7 +82,7 @@ func (t *topic) warnOfChanges(log *slog.Logger) {
 	switch {
 	case before.partitions == 0: // the first lookup
 	case isReplaced(before.id, now.id):
-		if t.name != checkpointTopic { // it has no events
+		if t.name != CheckpointTopic { // it has no events
 			log.Warn("a topic was replaced: the events that were published to it before are gone", "topic", t.name, "remedy", clusterid.AuditAdvice)
 		}
 	case before.partitions != now.partitions:

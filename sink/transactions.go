@@ -71,7 +71,7 @@ type checkpointSaver interface {
 const (
 	// Kafka aborts an open transaction after this time. It bounds how long read_committed consumers
 	// are blocked if the relay dies without a successor.
-	transactionTimeout = 15 * time.Second
+	TransactionTimeout = 15 * time.Second
 
 	// idleDelay is the time without events after which checkpointIdle runs.
 	idleDelay = time.Second
@@ -82,9 +82,9 @@ const (
 	// pause, 5% with 2 ms, and under 1% with 4 ms.
 	markerDelay = 4 * time.Millisecond
 
-	// commitTimeout limits a commit, which kgo would resend forever. It exceeds transactionTimeout,
+	// commitTimeout limits a commit, which kgo would resend forever. It exceeds TransactionTimeout,
 	// so that the relay does not give up on a transaction that Kafka may still commit.
-	commitTimeout = 2 * transactionTimeout
+	commitTimeout = 2 * TransactionTimeout
 
 	abortTimeout = time.Second // if an abort takes longer, Kafka times the transaction out
 
@@ -205,7 +205,7 @@ func (txs *transactions) transact(ctx context.Context) {
 
 	began := time.Now()
 	err := txs.fillAndCommit(ctx)
-	if err != nil && time.Since(began) > transactionTimeout {
+	if err != nil && time.Since(began) > TransactionTimeout {
 		txs.pacing.timedOut()
 	}
 
@@ -371,14 +371,14 @@ func (txs *transactions) commitCheckpoint(ctx context.Context) error {
 	client := txs.p.client.Load()
 	txs.encoded = txs.saved.Append(txs.encoded[:0])
 	size := len(txs.encoded)
-	record := &kgo.Record{Topic: checkpointTopic, Key: []byte(txs.id()), Value: txs.encoded}
+	record := &kgo.Record{Topic: CheckpointTopic, Key: []byte(txs.id()), Value: txs.encoded}
 	txs.produce(client, record, func(_ *kgo.Record, err error) {
 		err = txs.p.checkQuota(err)
 		if err != nil && !isFenced(err) && !errors.Is(err, errOverQuota) {
 			// Use %v, not %w: a wrapped Kafka error could be classified as the fault of an event,
 			// which would then be dead-lettered.
 			err = fmt.Errorf("write the checkpoint to topic %s: %v: check that the relay's user has Write on it, and that it accepts %d bytes",
-				checkpointTopic, err, size)
+				CheckpointTopic, err, size)
 		}
 		txs.onResult(err)
 	})

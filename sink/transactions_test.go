@@ -282,7 +282,7 @@ func TestNoCommitWithoutCheckpoint(t *testing.T) {
 	shard := name(t, "shard")
 	r := startExactlyOnce(t, k, nil)
 	r.resume(t, shard)
-	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: checkpointTopic, Err: kerr.InvalidRecord, Count: 1})
+	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: CheckpointTopic, Err: kerr.InvalidRecord, Count: 1})
 	to := &saver{acks: newAcks()}
 	r.produceFor(t, to, 1, topic)
 	r.SendNow()

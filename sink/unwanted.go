@@ -15,7 +15,7 @@ func (t *topic) takeWanted(now time.Time) bool {
 }
 
 func (t *topic) recentlyWanted() bool {
-	return t.name == checkpointTopic || time.Since(t.wantedAt) <= unwantedAfter
+	return t.name == CheckpointTopic || time.Since(t.wantedAt) <= unwantedAfter
 }
 
 // unwanted reports whether the topic is unwritable, and nothing waits for it. Its failed lookups then count as no errors.

@@ -121,9 +121,6 @@ func New(o Options) *Controller {
 	return ctl
 }
 
-// Process identifies this process in walrelay_state.
-func (ctl *Controller) Process() state.Process { return ctl.shared.Leadership.Process() }
-
 // StreamName identifies the stream that stored progress belongs to.
 func (ctl *Controller) StreamName() string {
 	return ctl.slots.Names.Stream() + ctl.stateTable.StreamSuffix()
