@@ -11,8 +11,6 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-var errTooLarge = errors.New("too large")
-
 func routeLimited(t *testing.T, cfg Config, limit int, payload string) (rec Record, err error) {
 	t.Helper()
 	cfg.Format = formatDebezium
@@ -24,9 +22,6 @@ func routeLimited(t *testing.T, cfg Config, limit int, payload string) (rec Reco
 	ev.Payload = []byte(payload)
 	ev.PayloadType = pgtype.JSONOID
 	err = r.Route(&ev, &rec)
-	if e, ok := errors.AsType[*ExpansionError](err); ok {
-		err = fmt.Errorf("%s: %w", e.Topic, errTooLarge)
-	}
 	return rec, err
 }
 
