@@ -160,3 +160,9 @@ func (b *BackPressure) WarnIfBlocked(log *slog.Logger, waiting map[string]int, i
 // ErrPending means that a Publisher cannot accept an event yet, for example while it loads topic
 // metadata. The source retries the event.
 var ErrPending = errors.New("the publisher cannot accept the event yet")
+
+// AddRows counts rows that were read from a table and settled.
+func (p *Progress) AddRows(n int) { p.Rows += uint64(n) }
+
+// SetLSN records how far the last stream has settled.
+func (p *Progress) SetLSN(lsn pglogrepl.LSN) { p.LSN = lsn }

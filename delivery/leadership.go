@@ -22,7 +22,7 @@ type Term int
 // Every leader stores the name of its process in walrelay_state before it publishes. If a session finds its own name
 // there, no other relay has published since. After a failover the name can be an old one, so the server is checked too.
 type Leadership struct {
-	Carried Carried
+	carried carried
 	term    Term
 
 	// interrupted is set if a session has failed, so that PostgreSQL may have crashed since. The recovery from the crash
@@ -52,7 +52,7 @@ func (s *Shared) checkContinuity(ctx context.Context, conn *pgx.Conn, info table
 	l.claimed.Store(false)
 
 	if !sameServer || !hasState {
-		s.Leadership.Carried = Carried{}
+		s.Leadership.carried = carried{}
 	}
 	if !sameServer && s.DeadLetters != nil {
 		s.DeadLetters.Buffer.ForgetSettled()
@@ -82,7 +82,7 @@ func (s *Shared) checkContinuity(ctx context.Context, conn *pgx.Conn, info table
 // carried rows from its checkpoint record.
 func (s *Shared) EndTerm() {
 	s.Leadership.term++
-	s.Leadership.Carried = Carried{}
+	s.Leadership.carried = carried{}
 }
 
 var errReplaced = errors.New("another relay has become the leader")

@@ -82,7 +82,7 @@ func (p *Publisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Ba
 		}
 
 		p.table.Metrics.Settled.Add(float64(n))
-		p.table.Settled.Rows += uint64(n)
+		p.table.Settled.AddRows(n)
 	}
 
 	p.table.Locked.Store(int64(len(p.Unsettled)))

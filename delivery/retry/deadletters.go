@@ -207,7 +207,7 @@ func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *batch
 		return err
 	}
 
-	r.publisher.AlsoListed = rt.Shared.Leadership.Carried.Unsettled
+	r.publisher.AlsoListed = rt.Shared.Leadership.Carried()
 
 	// With RELAY_AFTER_PUBLISH=keep, only polling and a handover settle outbox rows.
 	r.adoptsRows = rt.Shared.Guarantee.Transactional() && (rt.Configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || rt.Shared.Copying())

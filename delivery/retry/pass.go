@@ -102,9 +102,7 @@ func (r *retryPass) Settle(ctx context.Context, deadLetters []checkpoint.Pending
 	}
 
 	pending, err := r.pendingOutboxRows(ctx, deadLetters)
-	carried := &r.retrier.Shared.Leadership.Carried
-	carried.Unsettled = append(carried.Unsettled, pending...)
-	r.publisher.AlsoListed = carried.Unsettled
+	r.publisher.AlsoListed = r.retrier.Shared.Leadership.CarryAlso(pending)
 	return outcomes, err
 }
 

@@ -22,7 +22,7 @@ const minRoutedRows = 1000
 func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *batch.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
 	store := deadletter.For(rt.Marking)
 	routing := schema.ForRouting()
-	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, rt.Shared.Leadership.Carried.Routed)
+	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, rt.Shared.Leadership.Routed())
 	if err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *batch.LockedConn,
 		return err
 	}
 
-	rt.Shared.Leadership.Carried.Routed = horizon
+	rt.Shared.Leadership.SetRouted(horizon)
 	return nil
 }
 
