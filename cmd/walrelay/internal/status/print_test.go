@@ -96,7 +96,7 @@ func TestStatusDoesNotWrapACommand(t *testing.T) {
 	command := "walrelay pause --pipeline orders --topic " + strings.Repeat("shop.", 20) + "issued"
 	var out strings.Builder
 
-	printer.FieldWriter{&out}.Advice(command + "  # lets the other topics continue")
+	printer.FieldWriter{W: &out}.Advice(command + "  # lets the other topics continue")
 
 	lines := strings.Split(out.String(), "\n")
 	if strings.TrimSpace(lines[0]) != "→ "+command || strings.TrimSpace(lines[1]) != "# lets the other topics continue" {
