@@ -95,7 +95,9 @@ func (p Partitioner) sampleTopics(ctx context.Context, conn *pgx.Conn, o *table.
 
 	list := []string{"(" + info.Model.PendingSQL("l") + ") IS TRUE"}
 	for _, c := range rows.Columns() {
-		list = append(list, fmt.Sprintf("CASE WHEN pg_column_size(l.%[1]s) <= %[2]d THEN l.%[1]s END", postgres.Ident(c.Name), sampledBytes))
+		// A compressed value can be far larger than its stored size.
+		const ifSmall = "CASE WHEN pg_column_size(l.%[1]s) <= %[2]d AND pg_column_compression(l.%[1]s) IS NULL THEN l.%[1]s END"
+		list = append(list, fmt.Sprintf(ifSmall, postgres.Ident(c.Name), sampledBytes))
 	}
 
 	sql := "/* walrelay:first-topics */ " + o.RecentRowsSQL(info, strings.Join(list, ", "), sampledRows, sampledPages)
