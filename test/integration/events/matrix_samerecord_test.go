@@ -36,7 +36,6 @@ func TestSameRecordOnEveryPath(t *testing.T) {
 				{"polled", o.poll}, {"replayed", o.replay}, {"sampled by doctor", o.doctor},
 				{"released after polling", o.releasePolled}, {"released after streaming", o.releaseStreamed}, {"retried", o.retry},
 				{"retried by the last release", o.retryWith(fixture.LatestRelease)},
-				{"retried by a release that expects enum columns", o.retryWith(fixture.LastEnumRelease)},
 				{"audited", o.audit}, {"emitted", o.emit},
 			} {
 				if !t.Run(path.name, path.test) {
@@ -154,13 +153,14 @@ func (o *generatedOutbox) retry(t *testing.T) {
 	n := o.insert(t, "")
 	o.awaitDeadLetters(t, relay, rowsPerPath)
 	o.stop(t, relay)
+	o.f.Walrelay(t, 0, "accept", "--yes") // the removal of the variable
 	relay = o.start(t, "wal")
 	o.f.Walrelay(t, 0, "dead-letter", "retry", "--wait", "50s")
 	o.compare(t, o.records(t, n, false))
 	o.stop(t, relay)
 }
 
-// After a rollback, an earlier release uses the current dead-letter table, whose enum columns are text.
+// After a rollback, the last release uses the current dead-letter table.
 func (o *generatedOutbox) retryWith(release string) func(*testing.T) {
 	return func(t *testing.T) {
 		o.program = fixture.Release(t, release)

@@ -67,6 +67,7 @@ func TestDoctorDetectsAnotherPartitioner(t *testing.T) {
 	f.DB.Exec(t, insertOrder)
 
 	client := f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	status := "fail" // the relay would wait while KAFKA_PARTITIONER is unset
 	for _, worker := range []sink.Partitioner{sink.CRC32, sink.FNV1a, sink.Murmur2} {
 		topic := f.Kafka.Topic(t, 3)
 		f.Setenv("ROUTER_TOPIC", topic)
@@ -82,8 +83,9 @@ func TestDoctorDetectsAnotherPartitioner(t *testing.T) {
 		if err := client.ProduceSync(t.Context(), records...).FirstErr(); err != nil {
 			t.Fatal(err)
 		}
-		expectFinding(t, f, "warn", "partitioner", "set KAFKA_PARTITIONER="+string(worker))
+		expectFinding(t, f, status, "partitioner", "set KAFKA_PARTITIONER="+string(worker))
 		f.Setenv("KAFKA_PARTITIONER", string(worker))
+		status = "warn"
 		expectFinding(t, f, "ok", "partitioner", topic)
 	}
 }

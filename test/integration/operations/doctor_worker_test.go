@@ -72,6 +72,7 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 func TestDoctorComparesRecordsBeforeAndAfterTheCutover(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	f.Setenv("KAFKA_PARTITIONER", "murmur2") // otherwise the relay would wait, because the worker's records fit another one
 	topic := f.Kafka.Topic(t, 2)
 	client := f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	f.Setenv("ROUTER_TOPIC", topic)

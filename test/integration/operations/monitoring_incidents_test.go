@@ -53,7 +53,7 @@ func incidents() map[string]func(*incident) {
 		"relays-die": relaysDie, "slot-dropped": slotDropped, "events-lost": eventsLost, "unsafe-kafka": unsafeKafka,
 		"no-table": noTable, "table-dropped": tableDropped, "retention-denied": retentionDenied, "no-partitions": noPartitions,
 		"polls-with-old-slot": pollsWithOldSlot, "locked-row": lockedRow, "ignored-rows": ignoredRows, "stray-relay": strayRelay,
-		"unattended-slot": unattendedSlot,
+		"unattended-slot": unattendedSlot, "fallback-misses-rows": fallbackMissesRows,
 	}
 }
 
@@ -335,6 +335,18 @@ func eventsLost(in *incident) {
 	in.dropSlot()
 	in.fires("OutboxWALGap critical")
 	in.advises("Events may be missing")
+}
+
+func fallbackMissesRows(in *incident) {
+	in.setUp([]string{"RELAY_MODE=auto"})
+	in.DB.Exec(in.t, "ALTER ROLE "+in.UseRelayRole(in.t)+" NOREPLICATION")
+	in.start("a")
+	in.await(func() (bool, string) {
+		in.DB.Exec(in.t, deleting.writeSQL)
+		reason := in.relay.Status(in.t).Reason
+		return strings.Contains(reason, "deletes rows before a poll reads them"), "the relay reports: " + reason
+	})
+	in.fires("OutboxPollingMissesRows critical")
 }
 
 func unsafeKafka(in *incident) {

@@ -142,12 +142,14 @@ func TestReturnToBlue(t *testing.T) {
 			green.DB.Exec(t, "CREATE PUBLICATION back FOR ALL TABLES")
 			blue.DB.Exec(t, "CREATE SUBSCRIPTION move CONNECTION "+postgres.Literal(green.DB.URL())+" PUBLICATION back WITH (copy_data = false)")
 			t.Cleanup(func() { dropSubscription(t, blue) })
+			green.Walrelay(t, 0, "accept", "--yes")
 			publish(green, 2)
 			green.DB.Exec(t, insertOrderSQL) // stays pending
 			blue.DB.Eventually(fixture.Within(t, fixture.Limit), t, "3", "SELECT count(*) FROM outbox")
 
 			dropSubscription(t, blue)
 			blue.Walrelay(t, 0, "slot", "drop", "--yes")
+			blue.Walrelay(t, 0, "accept", "--yes")
 			publish(blue, 4)
 			blue.Walrelay(t, 0, "audit")
 			green.Walrelay(t, 0, "slot", "drop", "--yes")
