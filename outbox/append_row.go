@@ -41,11 +41,11 @@ func (a *Appender) checkRequiredColumns() error {
 	names := a.names()
 	for i, name := range names[:payloadField+1] {
 		if !isColumn(name) {
-			return fmt.Errorf("Columns.%s is %q, but an Appender needs a column for that value: add one to the table, or write the rows with your own INSERT; "+
-				"if you only call Emit, leave Columns empty", fieldNames[i], name)
+			return fmt.Errorf("the field Columns.%s is %q, but an Appender needs a column for that value: add one to the table, "+
+				"or write the rows with your own INSERT; if you only call Emit, leave Columns empty", fieldNames[i], name)
 		}
 		if first := slices.Index(names[:], name); first < i {
-			return fmt.Errorf("Columns.%s and Columns.%s are both %q, but an Appender needs a column for each", fieldNames[first], fieldNames[i], name)
+			return fmt.Errorf("the fields Columns.%s and Columns.%s are both %q, but an Appender needs a column for each", fieldNames[first], fieldNames[i], name)
 		}
 	}
 	return nil
