@@ -68,7 +68,7 @@ func TestStateDroppedWhileASessionStarts(t *testing.T) {
 
 		o.exec("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '" + o.Role() + "'")
 		o.await("t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() "+
-			"AND wait_event_type = 'Lock' AND query LIKE '/* walrelay:messages-read%'")
+			"AND wait_event_type = 'Lock' AND query LIKE '/* walrelay:settings-read%'")
 		if _, err := dropper.Exec(t.Context(), "COMMIT"); err != nil {
 			t.Fatal(err)
 		}
