@@ -1,6 +1,7 @@
 package upgrades
 
 import (
+	"strings"
 	"testing"
 
 	"walrelay/test/harness/oracle"
@@ -75,7 +76,13 @@ func testUnderLoad(t *testing.T, released program) {
 						} else {
 							r.runs.Stop(t)
 						}
-						r.begin(t, next).Ready(t)
+						successor := r.begin(t, next).Ready(t)
+
+						// A standby is ready too, and the predecessor's last records can satisfy More.
+						fixture.Await(t, "the successor leads", func() bool {
+							log := successor.Log()
+							return strings.Contains(log, `"msg":"streaming"`) || strings.Contains(log, `"msg":"polling"`)
+						})
 						f.More(t, 100)
 					}
 				}
