@@ -56,9 +56,11 @@ groups:
 
       - alert: OutboxSlotUnattended
         # Optional: it needs postgres_exporter, and so works while no relay runs. Change the pattern if REPLICATION_SLOT has another prefix.
+        # A standby's copy of a failover slot is always inactive.
         expr: |
           max by (namespace, job, instance, database, slot_name) (
             pg_replication_slots_pg_wal_lsn_diff{slot_name=~"walrelay.*"} and pg_replication_slots_active == 0) > 1e9
+          unless on (namespace, job, instance) pg_replication_is_replica == 1
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -144,7 +144,7 @@ func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 	text := read(t, rules)
 	runbook := read(t, "../../docs/operate/runbook.md")
 	alerts := strings.Split(text, "- alert: ")[1:]
-	if len(alerts) != 28 {
+	if len(alerts) != 29 {
 		t.Errorf("%d alerts", len(alerts))
 	}
 
