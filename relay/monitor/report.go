@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -252,6 +253,8 @@ func (s *sample) firstPoisonText(rows int64) string {
 	if first.Topic != "" {
 		text += " for topic " + first.Topic
 	}
+	text = strings.Join(strings.Fields(text), " ") // the page would take an indented line of these values for SQL
+
 	if rows == 1 {
 		return ": " + text
 	}
