@@ -116,6 +116,10 @@ func exports(pkg *types.Package) (names []string) {
 // lookup finds package.Name or package.Type.Member. A promoted field does not count, because a composite literal cannot name it.
 func lookup(packages types.Importer, name string) types.Object {
 	parts := strings.Split(name, ".")
+	if _, err := os.Stat(parts[0]); err != nil {
+		return nil // the release lacks the whole package
+	}
+
 	object := load(packages, parts[0]).Scope().Lookup(parts[1])
 	if object == nil || len(parts) == 2 {
 		return object
