@@ -64,6 +64,21 @@ func reachableAddr(addr string) string {
 	return addr
 }
 
+// IsRelay reports whether the process that listens on the address is a relay, even an unhealthy one.
+func (c Client) IsRelay(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
+	defer cancel()
+
+	res, err := c.get(ctx, "/metrics", url.Values{})
+	if err != nil {
+		return false
+	}
+	defer res.Body.Close()
+
+	body, err := io.ReadAll(io.LimitReader(res.Body, 4<<20))
+	return err == nil && strings.Contains(string(body), "walrelay_build_info")
+}
+
 // Probe returns the response of a health endpoint, or an error unless it reports success.
 func (c Client) Probe(ctx context.Context, path string) (string, error) {
 	if c.Addr == config.HTTPOff {

@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -20,9 +19,11 @@ import (
 // pausedCheck names the warning of a relay that would start, but publish nothing.
 const pausedCheck = "paused"
 
+const changesCheck = "changed settings"
+
 // checkLastSettings fails if the relay would refuse to succeed the last leader.
 func (d *database) checkLastSettings(ctx context.Context) {
-	if !d.acceptsChange(state.For(&d.outbox).CheckOwnMarks(ctx, d.conn, d.server)) {
+	if d.refuses(changesCheck, state.For(&d.outbox).CheckOwnMarks(ctx, d.conn, d.server)) {
 		return
 	}
 
@@ -30,8 +31,8 @@ func (d *database) checkLastSettings(ctx context.Context) {
 	if postgres.HasCode(err, pgerrcode.ReadOnlySQLTransaction) { // reading the state of a renamed table writes, which only doctor's session cannot
 		err = nil
 	}
-	if d.acceptsChange(err) && leavesKeep {
-		d.ok("changed settings", "the last relay ran with RELAY_AFTER_PUBLISH=keep; a leader with mark completes that change by itself")
+	if !d.refuses(changesCheck, err) && leavesKeep {
+		d.ok(changesCheck, "the last relay ran with RELAY_AFTER_PUBLISH=keep; a leader with mark completes that change by itself")
 	}
 }
 
@@ -62,7 +63,7 @@ func (d *database) checkService(ctx context.Context) {
 
 			if differences := t.Decide(last, d.server, facts); len(differences) > 0 {
 				why := admission.Explain(&d.outbox, differences, "walrelay accept with these settings")
-				d.fail("changed settings", "the relay would wait, because "+why.Reason, do("%s", why.Remedy))
+				d.fail(changesCheck, "the relay would wait, because "+why.Reason, do("%s", why.Remedy))
 				return
 			}
 			if mayBeRunning && len(changed) == 0 {
@@ -92,19 +93,7 @@ func (d *database) checkStreamNames(ctx context.Context) bool {
 	if err != nil { // checkSupportTables reports an unusable walrelay_state
 		return true
 	}
-	return d.acceptsChange(d.slots.CheckNames(ctx, d.conn, d.server, record))
-}
-
-// acceptsChange reports the result of a comparison with the stored settings, and returns false if it is a refusal.
-func (d *database) acceptsChange(err error) bool {
-	const check = "changed settings"
-	fatal, refused := errors.AsType[*postgres.FatalError](err)
-	if refused {
-		d.fail(check, fatal.Reason, fixSteps(fatal.Remedy)...)
-	} else if err != nil {
-		d.warn(check, err.Error())
-	}
-	return !refused
+	return !d.refuses(changesCheck, d.slots.CheckNames(ctx, d.conn, d.server, record))
 }
 
 // checkStoredSettings calls checkCluster. connected is nil if Kafka was not reached.

@@ -52,11 +52,13 @@ skip.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			out := cmd.OutOrStdout()
-			fs := &findingsPrinter{Out: out}
+			fs := &findingsPrinter{Out: out, counts: make(map[Status]int)}
 			findings := []Finding{}
 			checklist := []Finding{}
 			running := observe(cmd.Context(), func() []Running { return fetchRunning(cmd.Context()) })
-			passed := runAll(cmd.Context(), os.Environ(), cli.SelectedPipeline(cmd.Context()), running, func(f Finding) {
+			passed := true
+			runAll(cmd.Context(), os.Environ(), cli.SelectedPipeline(cmd.Context()), running, func(f Finding) {
+				passed = passed && f.Status != Fail
 				switch {
 				case f.Status == ToDo:
 					checklist = append(checklist, f)

@@ -59,12 +59,14 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 
 	good := true
 	for _, r := range responses {
-		message := ""
+		err := kerr.ErrorForCode(r.ErrorCode)
+		good = good && (err == nil || errors.Is(err, kerr.TopicAlreadyExists))
+		refusal := fmt.Sprintf("%s cannot be created: %v", r.Topic, err)
 		if r.ErrorMessage != nil {
-			message = " (" + *r.ErrorMessage + ")"
+			refusal += " (" + *r.ErrorMessage + ")"
 		}
 
-		switch err := kerr.ErrorForCode(r.ErrorCode); {
+		switch {
 		case err == nil:
 			t := topic{name: "new topic " + r.Topic, replicas: int(r.ReplicationFactor), insync: int(r.ReplicationFactor), configs: make(map[string]string)}
 			for _, config := range r.Configs {
@@ -78,14 +80,10 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 		case errors.Is(err, kerr.TopicAlreadyExists):
 		case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):
 			c.fail(check, fmt.Sprintf("%s does not exist, and the relay lacks the Create ACL", r.Topic), c.grant(r.Topic, c.requiredACLs()...))
-			good = false
 		case errors.Is(err, kerr.InvalidReplicationFactor):
-			c.fail(check, fmt.Sprintf("%s cannot be created: %v%s", r.Topic, err, message), set("KAFKA_TOPIC_REPLICATION_FACTOR=%d", len(c.brokers)))
-			good = false
+			c.fail(check, refusal, set("KAFKA_TOPIC_REPLICATION_FACTOR=%d", len(c.brokers)))
 		default:
-			c.fail(check, fmt.Sprintf("%s cannot be created: %v%s", r.Topic, err, message),
-				do("correct KAFKA_TOPIC_PARTITIONS and KAFKA_TOPIC_CONFIG, or create the topic manually"))
-			good = false
+			c.fail(check, refusal, do("correct KAFKA_TOPIC_PARTITIONS and KAFKA_TOPIC_CONFIG, or create the topic manually"))
 		}
 	}
 

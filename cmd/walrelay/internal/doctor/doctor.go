@@ -73,30 +73,16 @@ func shell(format string, args ...any) Step { return Step{Shell, fmt.Sprintf(for
 func set(format string, args ...any) Step   { return Step{Set, fmt.Sprintf(format, args...)} }
 func do(format string, args ...any) Step    { return Step{Do, fmt.Sprintf(format, args...)} }
 
-// checkOptions configures checkRelay.
-type checkOptions struct {
-	Config   config.Config   // from config.Load, even if it failed
-	Problems config.Problems // the errors from config.Load
-	Warnings []string
-	Found    func(Finding) // is called for each finding, in order
+// run runs all checks of one relay. problems and warnings come from config.Load.
+func (c *checker) run(ctx context.Context, problems config.Problems, warnings []string) {
+	if c.shared == nil {
+		c.shared = new(shared)
+		defer c.shared.close()
+	}
 
-	alone     bool              // the process runs no other relay, so checkCapacity does not follow
-	pipeline  string            // empty for a single relay
-	running   []Running         // the result of observe
-	pipelines []config.Pipeline // all that the settings define; nil for a single relay
-}
-
-// checkRelay runs all checks and reports whether none failed.
-func checkRelay(ctx context.Context, o checkOptions) bool {
-	s := new(shared)
-	defer s.close()
-	return s.run(ctx, o)
-}
-
-func (s *shared) run(ctx context.Context, o checkOptions) bool {
-	c := &checker{cfg: o.Config, found: o.Found, part: Settings, shared: s, alone: o.alone, pipelines: o.pipelines}
-	blocked := c.settings(ctx, o)
-	if len(o.Problems) == 0 {
+	c.part = Settings
+	blocked := c.settings(ctx, problems, warnings)
+	if len(problems) == 0 {
 		c.settingsChecklist()
 	}
 
@@ -107,7 +93,7 @@ func (s *shared) run(ctx context.Context, o checkOptions) bool {
 		c.skip("all", "correct the settings first")
 	} else {
 		routes = c.postgresql(ctx)
-		c.publishing(ctx, o)
+		c.publishing(ctx)
 	}
 
 	c.part = Kafka
@@ -117,20 +103,19 @@ func (s *shared) run(ctx context.Context, o checkOptions) bool {
 	} else {
 		c.kafka(ctx, routes)
 	}
-
-	return !c.failed
 }
 
-// checker holds the state of one checkRelay.
+// checker holds the state of the checks of one relay.
 type checker struct {
-	cfg    config.Config
-	found  func(Finding)
+	cfg    config.Config // from config.Load, even if it failed
+	found  func(Finding) // is called for each finding, in order
 	part   Part
-	failed bool
-	alone  bool // see checkOptions
-	shared *shared
+	shared *shared // the caller of run sets it only for the tables of OUTBOX_TABLES
 
-	pipelines []config.Pipeline // see checkOptions
+	alone     bool              // the process runs no other relay, so checkCapacity does not follow
+	pipeline  string            // empty for a single relay
+	pipelines []config.Pipeline // all that the settings define; nil for a single relay
+	running   []Running         // the result of observe
 
 	tableUsable bool // the outbox has the required columns, and the role its privileges
 	newShards   bool // no shard has had a leader; history does not tell, because walrelay reshard also sets it
@@ -154,7 +139,6 @@ func (c *checker) warn(check, text string, fix ...Step) {
 }
 
 func (c *checker) fail(check, text string, fix ...Step) {
-	c.failed = true
 	c.found(Finding{Part: c.part, Check: check, Status: Fail, Text: oneLine(text), Fix: fix})
 }
 

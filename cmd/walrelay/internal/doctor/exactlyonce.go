@@ -144,12 +144,8 @@ func (d *database) nameCheckpoints(ctx context.Context) {
 		return
 	}
 
-	for _, m := range d.shards {
+	for _, m := range d.managers() {
 		d.checkpointNames = append(d.checkpointNames, delivery.CheckpointName(system, d.server, m.Outbox))
-	}
-
-	if len(d.shards) == 0 {
-		d.checkpointNames = []string{delivery.CheckpointName(system, d.server, &d.outbox)}
 	}
 }
 

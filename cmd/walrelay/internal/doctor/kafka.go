@@ -9,12 +9,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
-	"golang.org/x/sync/errgroup"
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/timing"
@@ -168,8 +168,10 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 	c.id = clusterid.Of(responses[first])
 	c.brokers = responses[first].Brokers
 	var nodes []*kgo.Broker
+	var advertised []string
 	for _, b := range c.brokers {
 		nodes = append(nodes, c.client.Broker(int(b.NodeID)))
+		advertised = append(advertised, net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))))
 	}
 
 	// The client resolves node ids only after a metadata request of its own.
@@ -185,14 +187,13 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 			c.alive = int(b.NodeID)
 		} else {
 			c.unreachable++
-			addr := net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
-			c.fail(check, fmt.Sprintf("broker %d is unreachable at its advertised address %s: %v", b.NodeID, addr, err),
+			c.fail(check, fmt.Sprintf("broker %d is unreachable at its advertised address %s: %v", b.NodeID, advertised[i], err),
 				do("start the broker, or set advertised.listeners to an address that this machine can reach"))
 		}
 	}
 
 	if c.unreachable == 0 {
-		c.ok(check, "%s at %s", printer.Count(len(nodes), "broker"), printer.List(addressesOf(c.brokers), maxListed))
+		c.ok(check, "%s at %s", printer.Count(len(nodes), "broker"), printer.List(advertised, maxListed))
 		c.ok("login", "%s", c.login())
 	}
 
@@ -203,9 +204,9 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 func (c *cluster) ping(ctx context.Context, to []*kgo.Broker) ([]*kmsg.MetadataResponse, []error) {
 	responses := make([]*kmsg.MetadataResponse, len(to))
 	errs := make([]error, len(to))
-	var group errgroup.Group
+	var group sync.WaitGroup
 	for i, b := range to {
-		group.Go(func() error {
+		group.Go(func() {
 			ctx, done := context.WithTimeout(ctx, requestTimeout)
 			defer done()
 
@@ -214,11 +215,10 @@ func (c *cluster) ping(ctx context.Context, to []*kgo.Broker) ([]*kmsg.MetadataR
 			if err == nil {
 				responses[i] = resp.(*kmsg.MetadataResponse)
 			}
-			return nil
 		})
 	}
 
-	_ = group.Wait() // every error is in errs
+	group.Wait()
 	return responses, errs
 }
 
@@ -245,13 +245,6 @@ func (c *cluster) login() string {
 	default:
 		return s.Mechanism + ", " + transport
 	}
-}
-
-func addressesOf(all []kmsg.MetadataResponseBroker) (addresses []string) {
-	for _, b := range all {
-		addresses = append(addresses, net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))))
-	}
-	return addresses
 }
 
 // checkClock checks for clock skew. Only the DescribeQuorum response reveals Kafka's time.

@@ -202,7 +202,7 @@ func (d *database) checkMessageWALLimit(ctx context.Context) {
 		loss  = "its unpublished messages are lost for good"
 	)
 
-	r, err := d.capacity(ctx)
+	r, err := readCapacity(ctx, d.conn, d.cfg.Replication.Slot)
 	switch {
 	case err != nil:
 		d.warn(check, err.Error())

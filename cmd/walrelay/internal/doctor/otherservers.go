@@ -15,13 +15,8 @@ import (
 func (d *database) checkOtherServers(ctx context.Context) {
 	const check = "other hosts"
 	servers := postgres.Servers(d.outbox.Database)
-	managers := d.shards
-
 	if len(servers) < 2 {
 		return
-	}
-	if len(managers) == 0 {
-		managers = []*slot.Manager{d.slots}
 	}
 
 	clean := true
@@ -31,13 +26,12 @@ func (d *database) checkOtherServers(ctx context.Context) {
 			if err != nil {
 				text, _ := explain(err)
 				d.skip(check, fmt.Sprintf("cannot look for the relay's slot on %s: %s", server.Address, text))
-				return nil
 			}
 			return copies
 		})
 
 		clean = clean && copies != nil
-		for _, m := range managers {
+		for _, m := range d.managers() {
 			for _, c := range copies {
 				harm := c.harm(m.Names.Slot(), uint64(m.MaxRetainedWAL))
 				if harm == "" {

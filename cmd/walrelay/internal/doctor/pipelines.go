@@ -21,14 +21,15 @@ import (
 	"walrelay/runner/supervisor"
 )
 
-// runAll calls checkRelay for a single relay, or for each selected pipeline and discovered table. It then
+// runAll checks a single relay, or each selected pipeline and discovered table. It then
 // checks that they can run together. running is the result of observe.
-func runAll(ctx context.Context, environ []string, selection string, running []Running, found func(Finding)) bool {
+func runAll(ctx context.Context, environ []string, selection string, running []Running, found func(Finding)) {
 	all, warnings, err := config.LoadAll(environ)
+	problems, _ := errors.AsType[config.Problems](err)
 	if config.Single(all) || err != nil && len(all) == 1 && !all[0].Discovers() {
-		o := checkOptions{Config: all[0].Config, Warnings: warnings, Found: found, alone: true, running: running}
-		errors.As(err, &o.Problems)
-		return checkRelay(ctx, o)
+		c := checker{cfg: all[0].Config, found: found, alone: true, running: running}
+		c.run(ctx, problems, warnings)
+		return
 	}
 
 	c := &checker{found: found, part: Pipelines}
@@ -39,7 +40,6 @@ func runAll(ctx context.Context, environ []string, selection string, running []R
 
 	var checklist []Finding
 	report := func(p config.Pipeline, f Finding) {
-		c.failed = c.failed || f.Status == Fail
 		if f.Status == ToDo {
 			f.Pipeline = p.Name
 			checklist = append(checklist, f)
@@ -53,8 +53,8 @@ func runAll(ctx context.Context, environ []string, selection string, running []R
 		if configured.Discovers() {
 			checkTables(ctx, configured.Name, own, running, report)
 		} else if len(own) > 0 {
-			checkRelay(ctx, checkOptions{Config: configured.Config, Found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, running: running,
-				pipelines: all})
+			one := checker{cfg: configured.Config, found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, pipelines: all, running: running}
+			one.run(ctx, nil, nil)
 		}
 	}
 
@@ -67,7 +67,6 @@ func runAll(ctx context.Context, environ []string, selection string, running []R
 		c.warn("environment", text)
 	}
 
-	problems, _ := errors.AsType[config.Problems](err)
 	for _, err := range problems {
 		c.fail("environment", err.Error())
 	}
@@ -77,7 +76,6 @@ func runAll(ctx context.Context, environ []string, selection string, running []R
 	}
 
 	c.checkCapacity(ctx, all)
-	return !c.failed
 }
 
 func (c *checker) checkDiscovery(r supervisor.Resolved) {
@@ -252,9 +250,7 @@ func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id supe
 
 	names := slot.NewShardNames(cfg.Replication.Slot, cfg.Replication.Publication, shard.All(cfg.Relay.Shards)[max(0, p.Shard-1)])
 	nameErr := names.Resolve(ctx, conn, name)
-	cfg.Replication.Slot = names.Slot()
-
-	r, slotErr := (&database{checker: &checker{cfg: cfg}, conn: conn}).capacity(ctx)
+	r, slotErr := readCapacity(ctx, conn, names.Slot())
 	running, lockErr := leader.IsHeld(ctx, conn, oid)
 	host, err := findProvider(ctx, conn)
 	err = cmp.Or(nameErr, slotErr, lockErr, err)

@@ -201,28 +201,23 @@ func (d *database) noWALWith(check string, err error) {
 
 // explain splits an error into its description and its fix.
 func explain(err error) (text string, fix []Step) {
-	reason := ""
-	advice := ""
-	var inner error
 	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
-		reason = fatal.Reason
-		advice = fatal.Remedy
-		inner = fatal.Err
-	} else if mode, ok := errors.AsType[*postgres.ModeError](err); ok {
-		reason = mode.Reason
-		advice = mode.Remedy
-		inner = mode.Err
-	} else {
-		return err.Error(), nil
+		return withCause(fatal.Reason, fatal.Err), fixSteps(fatal.Remedy)
 	}
-
-	if pg, answered := errors.AsType[*pgconn.PgError](inner); answered {
-		reason += ": " + pg.Message
-	} else if inner != nil {
-		reason += ": " + inner.Error()
+	if mode, ok := errors.AsType[*postgres.ModeError](err); ok {
+		return withCause(mode.Reason, mode.Err), fixSteps(mode.Remedy)
 	}
+	return err.Error(), nil
+}
 
-	return reason, fixSteps(advice)
+func withCause(reason string, cause error) string {
+	if pg, answered := errors.AsType[*pgconn.PgError](cause); answered {
+		return reason + ": " + pg.Message
+	}
+	if cause != nil {
+		return reason + ": " + cause.Error()
+	}
+	return reason
 }
 
 // fixSteps splits a remedy into instructions and statements.
@@ -235,4 +230,16 @@ func fixSteps(remedy string) (steps []Step) {
 		}
 	}
 	return steps
+}
+
+// refuses reports the result of a check that the relay also makes, and returns true if it is a refusal.
+// Any other error is a warning, because the check itself has failed.
+func (c *checker) refuses(check string, err error) bool {
+	fatal, refused := errors.AsType[*postgres.FatalError](err)
+	if refused {
+		c.fail(check, fatal.Reason, fixSteps(fatal.Remedy)...)
+	} else if err != nil {
+		c.warn(check, err.Error())
+	}
+	return refused
 }

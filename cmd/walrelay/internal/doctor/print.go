@@ -76,10 +76,6 @@ func (fs *findingsPrinter) PrintGrouped(findings []Finding) {
 }
 
 func (fs *findingsPrinter) print(title string, f Finding) {
-	if fs.counts == nil {
-		fs.counts = make(map[Status]int)
-	}
-
 	fs.counts[f.Status]++
 	fs.paused = fs.paused || f.Check == pausedCheck
 	fs.stalled = fs.stalled || (f.Check == publishingCheck && f.Status == Warn)

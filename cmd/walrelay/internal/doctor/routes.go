@@ -80,22 +80,17 @@ func (d *database) route(ctx context.Context) routes {
 	switch {
 	case postgres.IsPermissionDenied(err):
 		d.skip(check, "not checked: the role lacks SELECT on the table")
-		return guess(r)
 	case postgres.IsTimeout(err):
 		d.skip(check, "not checked: reading rows timed out, or the table is locked")
-		return guess(r)
 	case err != nil:
 		d.warn(check, "rows cannot be read: "+err.Error())
-		return guess(r)
+	case len(found.topics) > 0:
+		slices.Sort(found.topics)
+		d.ok(check, "rows are routed to %s", printer.List(found.topics, maxListed))
+		return found
 	}
 
-	slices.Sort(found.topics)
-	if len(found.topics) == 0 {
-		return guess(r)
-	}
-
-	d.ok(check, "rows are routed to %s", printer.List(found.topics, maxListed))
-	return found
+	return guess(r)
 }
 
 // guess returns the topic of an example event, if the relay could publish to it.

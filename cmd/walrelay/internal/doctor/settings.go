@@ -2,21 +2,18 @@ package doctor
 
 import (
 	"context"
-	"io"
-	"net"
-	nethttp "net/http"
 	"strings"
-	"time"
 
+	"walrelay/cmd/walrelay/internal/client"
 	"walrelay/config"
 	"walrelay/runner/http"
 )
 
 // settings checks the environment and the HTTP address. It returns the parts that cannot be
 // checked: an invalid setting for one server does not block the checks of the other.
-func (c *checker) settings(ctx context.Context, o checkOptions) (blocked map[Part]bool) {
+func (c *checker) settings(ctx context.Context, problems config.Problems, warnings []string) (blocked map[Part]bool) {
 	blocked = make(map[Part]bool)
-	for _, err := range o.Problems {
+	for _, err := range problems {
 		name := err.Error()
 		c.fail("environment", name)
 		database := strings.HasPrefix(name, "DATABASE_URL") || strings.HasPrefix(name, "PG")
@@ -25,11 +22,11 @@ func (c *checker) settings(ctx context.Context, o checkOptions) (blocked map[Par
 		blocked[Kafka] = blocked[Kafka] || !database
 	}
 
-	for _, text := range o.Warnings {
+	for _, text := range warnings {
 		c.warn("environment", text)
 	}
 
-	if len(o.Problems) == 0 {
+	if len(problems) == 0 {
 		c.ok("environment", "RELAY_MODE=%s, RELAY_DELIVERY=%s", c.cfg.Relay.Mode, c.cfg.Relay.Delivery)
 		c.once(ctx, "http", c.checkHTTP)
 	}
@@ -48,7 +45,7 @@ func (c *checker) checkHTTP(ctx context.Context) {
 
 	server := http.New(c.cfg.HTTP, nil) // it only binds the port
 	if err := server.Listen(); err != nil {
-		if isRelay(ctx, addr) {
+		if (client.Client{Addr: addr}).IsRelay(ctx) {
 			c.ok(check, "a relay is already listening on %s", addr)
 			return
 		}
@@ -64,34 +61,4 @@ func (c *checker) checkHTTP(ctx context.Context) {
 		return
 	}
 	c.ok(check, "%s is available for metrics and probes", addr)
-}
-
-// isRelay reports whether the process that listens on a local address is a relay.
-func isRelay(ctx context.Context, addr string) bool {
-	host, port, err := net.SplitHostPort(addr)
-	if err != nil {
-		return false
-	}
-
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
-		host = "127.0.0.1"
-	}
-
-	ctx, done := context.WithTimeout(ctx, 2*time.Second)
-	defer done()
-
-	req, err := nethttp.NewRequestWithContext(ctx, nethttp.MethodGet, "http://"+net.JoinHostPort(host, port)+"/metrics", nil)
-	if err != nil {
-		return false
-	}
-
-	// Unlike the default transport, this one ignores HTTP_PROXY.
-	res, err := (&nethttp.Client{Transport: &nethttp.Transport{DisableKeepAlives: true}}).Do(req)
-	if err != nil {
-		return false
-	}
-	defer res.Body.Close()
-
-	body, err := io.ReadAll(io.LimitReader(res.Body, 4<<20))
-	return err == nil && strings.Contains(string(body), "walrelay_build_info")
 }

@@ -111,7 +111,6 @@ func (d *database) checkShards(ctx context.Context, canDecode bool) {
 		} else {
 			part.checkStream(ctx, canDecode)
 		}
-		d.failed = d.failed || checker.failed
 	}
 }
 
@@ -133,4 +132,12 @@ func (d *database) checkShardPublication(ctx context.Context) {
 		return
 	}
 	d.ok(check, "%q publishes the inserts of shard %v", d.cfg.Replication.Publication, d.outbox.Shard)
+}
+
+// managers returns the slot manager of each shard, or else that of the whole table.
+func (d *database) managers() []*slot.Manager {
+	if len(d.shards) == 0 {
+		return []*slot.Manager{d.slots}
+	}
+	return d.shards
 }

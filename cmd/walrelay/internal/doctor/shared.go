@@ -41,7 +41,6 @@ func onceValue[T any](c *checker, key string, check func() T) T {
 	})
 
 	for _, f := range r.findings {
-		c.failed = c.failed || f.Status == Fail
 		c.found(f)
 	}
 
@@ -64,7 +63,8 @@ func checkTables(ctx context.Context, template string, tables []config.Pipeline,
 
 	set := &tableSet{template: template, size: len(tables)}
 	fleet.Each(ctx, tables, func(p config.Pipeline) (findings []Finding, _ error) {
-		s.run(ctx, checkOptions{Config: p.Config, Found: func(f Finding) { findings = append(findings, f) }, pipeline: p.Name, running: running})
+		c := checker{cfg: p.Config, found: func(f Finding) { findings = append(findings, f) }, shared: s, pipeline: p.Name, running: running}
+		c.run(ctx, nil, nil)
 		return findings, nil
 	}, func(p config.Pipeline, findings []Finding, err error) {
 		if err != nil {

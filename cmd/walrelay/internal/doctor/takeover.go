@@ -21,7 +21,7 @@ func (d *database) checkFirstStream(ctx context.Context) {
 		return
 	}
 	if stored.Phase != state.Unknown {
-		d.checkLostSlot(ctx, stored)
+		d.refuses("lost slot", d.checkLostSlot(ctx, stored))
 		return
 	}
 
@@ -45,28 +45,26 @@ func (d *database) checkFirstStream(ctx context.Context) {
 	}
 }
 
-// checkLostSlot fails if the table shows nothing, and the relay would refuse to stream until an operator has
+// checkLostSlot returns an error if the table shows nothing, and the relay would refuse to stream until an operator has
 // decided which rows to publish.
-func (d *database) checkLostSlot(ctx context.Context, stored state.State) {
+func (d *database) checkLostSlot(ctx context.Context, stored state.State) error {
 	t := state.For(&d.outbox)
 	shows, err := t.ReadShows(ctx, d.conn, d.server)
 	if err == nil && shows != state.ShowsNothing {
-		return
+		return nil
 	}
 
 	_, leavesKeep, refusal := t.CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
 	if errors.As(refusal, new(*postgres.FatalError)) { // checkLastSettings reports that
-		return
+		return nil
 	}
 	if err != nil {
-		d.reportLostSlotError(err)
-		return
+		return err
 	}
 
 	record, gap, err := t.ReadSlot(ctx, d.conn)
 	if err != nil {
-		d.reportLostSlotError(err)
-		return
+		return err
 	}
 
 	next := gap
@@ -82,23 +80,15 @@ func (d *database) checkLostSlot(ctx context.Context, stored state.State) {
 	case action.Question == slotlifecycle.PublishUnmarked:
 		err = admission.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
 	case action.Step == slotlifecycle.PollFirst || action.Step == slotlifecycle.CopyThenStream: // the recovery is under way
-		return
+		return nil
 	default:
 		err = action.KeepRefusal(t)
 	}
 	if err != nil {
-		d.reportLostSlotError(err)
-		return
+		return err
 	}
 	if gap.Unrecovered() || gap.Open {
 		d.warn("gap", gap.Summary(), do("stop the relays, and run:"), Step{Shell, "walrelay slot recover"})
 	}
-}
-
-func (d *database) reportLostSlotError(err error) {
-	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
-		d.fail("lost slot", fatal.Reason, fixSteps(fatal.Remedy)...)
-		return
-	}
-	d.warn("lost slot", err.Error())
+	return nil
 }

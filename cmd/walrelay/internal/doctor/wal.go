@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/postgres"
@@ -25,21 +26,21 @@ type capacity struct {
 	slot, active        bool   // whether the relay's slot exists, and whether it is active
 }
 
-func (d *database) capacity(ctx context.Context) (r capacity, err error) {
-	err = d.conn.QueryRow(ctx, `/* walrelay:room */
+func readCapacity(ctx context.Context, conn *pgx.Conn, slot string) (r capacity, err error) {
+	err = conn.QueryRow(ctx, `/* walrelay:room */
 SELECT (SELECT count(*) FROM pg_replication_slots), current_setting('max_replication_slots')::int,
        (SELECT count(*) FROM pg_stat_replication), current_setting('max_wal_senders')::int,
        current_setting('max_slot_wal_keep_size'), current_setting('synchronous_standby_names'),
        coalesce((SELECT setting FROM pg_settings WHERE name = 'output_plugin_libraries'), 'pgoutput'),
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1), EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND active)`,
-		d.cfg.Replication.Slot).Scan(&r.slots, &r.maxSlots, &r.senders, &r.maxSenders, &r.keep, &r.standbys, &r.plugins, &r.slot, &r.active)
+		slot).Scan(&r.slots, &r.maxSlots, &r.senders, &r.maxSenders, &r.keep, &r.standbys, &r.plugins, &r.slot, &r.active)
 	return r, err
 }
 
 // checkDecoding checks the server-wide requirements of logical replication and reports whether they
 // are met.
 func (d *database) checkDecoding(ctx context.Context) bool {
-	r, err := d.capacity(ctx)
+	r, err := readCapacity(ctx, d.conn, d.cfg.Replication.Slot)
 	if err != nil {
 		d.fail("wal_level", err.Error())
 		return false

@@ -54,9 +54,7 @@ func (f *File) addDocument(document any) error {
 
 	root, _ := document.(object)
 	config, wrapped := root["config"].(object)
-	spec, _ := root["spec"].(object)
-	metadata, _ := root["metadata"].(object)
-	specConfig, _ := spec["config"].(object)
+	spec := child(root, "spec")
 	switch {
 	case isListing(root):
 		return f.addListing(root)
@@ -69,9 +67,9 @@ func (f *File) addDocument(document any) error {
 	case root["items"] != nil:
 		return f.addDocument(root["items"])
 	case root["kind"] == "KafkaConnector":
-		return f.addObject(object{"name": metadata["name"], "connector.class": spec["class"], "tasks.max": spec["tasksMax"]}, specConfig)
+		return f.addObject(object{"name": lookup(root, "metadata", "name"), "connector.class": spec["class"], "tasks.max": spec["tasksMax"]}, child(spec, "config"))
 	case root["kind"] == "KafkaConnect":
-		return f.addObject(strimziWorker(spec), specConfig)
+		return f.addObject(strimziWorker(spec), child(spec, "config"))
 	case root["kind"] == "ConfigMap":
 		return f.addConfigMap(child(root, "data"))
 	case root["kind"] != nil:
@@ -135,8 +133,7 @@ func strimziWorker(spec object) object {
 		protocol = "SSL"
 	}
 
-	authentication, _ := spec["authentication"].(object)
-	if kind, _ := authentication["type"].(string); kind != "" && kind != "tls" {
+	if kind, _ := lookup(spec, "authentication", "type").(string); kind != "" && kind != "tls" {
 		protocol = "SASL_" + protocol
 		worker["sasl.mechanism"] = cmp.Or(map[string]string{"oauth": "OAUTHBEARER"}[kind], strings.ToUpper(kind))
 	}

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"regexp"
@@ -22,8 +23,6 @@ var (
 // parseRequests reads a .http file, as JetBrains IDEs and Visual Studio Code's REST Client write it.
 func (f *File) parseRequests(text []byte) error {
 	requests := requestLine.FindAllIndex(text, -1)
-	line := 1
-	counted := 0
 	for i, at := range requests {
 		request := string(text[at[0]:at[1]])
 		rest := text[at[1]:]
@@ -35,16 +34,13 @@ func (f *File) parseRequests(text []byte) error {
 			rest = rest[:end[0]]
 		}
 
-		line += strings.Count(string(text[counted:at[0]]), "\n")
-		counted = at[0]
-
 		start := bodyStart.FindIndex(rest)
 		if start == nil {
 			continue
 		}
 
 		if err := f.addRequest(request, string(rest[start[0]:])); err != nil {
-			return fmt.Errorf("the request on line %d: %w", line, err)
+			return fmt.Errorf("the request on line %d: %w", 1+bytes.Count(text[:at[0]], []byte("\n")), err)
 		}
 	}
 	return nil

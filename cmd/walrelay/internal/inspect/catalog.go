@@ -87,49 +87,36 @@ func describe(ctx context.Context, conn *pgx.Conn, name outbox.Table) ([]guess.T
 		return nil, fmt.Errorf("read the catalog: %w", err)
 	}
 
-	if err := readChecks(ctx, conn, name, all); err != nil {
-		return nil, err
+	byName := make(map[outbox.Table]*guess.Table)
+	for i := range all {
+		byName[all[i].Name] = &all[i]
 	}
 
-	return all, readIndexes(ctx, conn, name, all)
-}
-
-func readChecks(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []guess.Table) error {
-	rows, _ := conn.Query(ctx, searchpath.WithUserPath(checksSQL), name.Schema, name.Name) // ForEachRow returns the error
-
-	var owner outbox.Table
 	var check string
-	_, err := pgx.ForEachRow(rows, []any{&owner.Schema, &owner.Name, &check}, func() error {
-		if at := slices.IndexFunc(all, func(t guess.Table) bool { return t.Name == owner }); at >= 0 {
-			all[at].Checks = append(all[at].Checks, check)
+	rows, _ = conn.Query(ctx, searchpath.WithUserPath(checksSQL), name.Schema, name.Name)
+	_, err = pgx.ForEachRow(rows, []any{&t.Name.Schema, &t.Name.Name, &check}, func() error {
+		if owner := byName[t.Name]; owner != nil {
+			owner.Checks = append(owner.Checks, check)
 		}
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("read the constraints: %w", err)
+		return nil, fmt.Errorf("read the constraints: %w", err)
 	}
 
-	return nil
-}
-
-func readIndexes(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []guess.Table) error {
-	rows, _ := conn.Query(ctx, searchpath.WithUserPath(indexesSQL), name.Schema, name.Name) // ForEachRow returns the error
-
-	var owner outbox.Table
-	var i guess.Index
-	_, err := pgx.ForEachRow(rows, []any{&owner.Schema, &owner.Name, &i.Unique, &i.Primary, &i.Where, &i.Columns}, func() error {
-		if at := slices.IndexFunc(all, func(t guess.Table) bool { return t.Name == owner }); at >= 0 {
-			index := i
-			index.Columns = slices.Clone(i.Columns)
-			all[at].Indexes = append(all[at].Indexes, index)
+	var i guess.Index // each scan allocates its Columns anew
+	rows, _ = conn.Query(ctx, searchpath.WithUserPath(indexesSQL), name.Schema, name.Name)
+	_, err = pgx.ForEachRow(rows, []any{&t.Name.Schema, &t.Name.Name, &i.Unique, &i.Primary, &i.Where, &i.Columns}, func() error {
+		if owner := byName[t.Name]; owner != nil {
+			owner.Indexes = append(owner.Indexes, i)
 		}
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("read the indexes: %w", err)
+		return nil, fmt.Errorf("read the indexes: %w", err)
 	}
 
-	return nil
+	return all, nil
 }
 
 // sample reads up to sampleRows rows and records their values in each column's Seen.

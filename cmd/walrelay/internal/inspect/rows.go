@@ -71,10 +71,7 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 
 	sql := fmt.Sprintf("SELECT ARRAY[%s]::text[], count(*), min(%s)::timestamptz, max(%[2]s)::timestamptz FROM %s GROUP BY 1 ORDER BY 2 DESC LIMIT %d",
 		strings.Join(list, ", "), at, t.Name.SQL(), maxGroups)
-	rows, err := tx.Query(ctx, "/* walrelay:inspect-count */ "+sql)
-	if err != nil {
-		return fmt.Errorf("count the rows: %w", err)
-	}
+	rows, _ := tx.Query(ctx, "/* walrelay:inspect-count */ "+sql) // ForEachRow returns the error
 
 	var values []*string
 	var g Group
@@ -97,25 +94,21 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 	}
 
 	r.refineGuess(t)
-	var pending, ignored int64
-	skips := r.skipsExistingRows(t.Given)
+	counts := make(map[Disposition]int64)
 	for i, g := range r.Rows {
-		r.Rows[i].Disposition = r.disposition(g)
-		if skips && r.Rows[i].Disposition == Pending {
-			r.Rows[i].Disposition = Ignored
+		d := r.disposition(g)
+		if d == Pending && r.skipsExistingRows(t.Given) {
+			d = Ignored
 		}
-		if r.Rows[i].Disposition == Pending {
-			pending += g.Rows
-		} else if r.Rows[i].Disposition == Ignored {
-			ignored += g.Rows
-		}
+		r.Rows[i].Disposition = d
+		counts[d] += g.Rows
 	}
 
-	if ignored > 0 {
+	if ignored := counts[Ignored]; ignored > 0 {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("Existing rows that are not marked as published and that these settings will not publish: %d.", ignored))
 	}
 
-	if pending > 0 {
+	if pending := counts[Pending]; pending > 0 {
 		r.Settings = append(r.Settings, guess.Setting{Name: "RELAY_EXISTING_ROWS", Value: "publish", Alternatives: []string{"skip"},
 			Question: fmt.Sprintf("Publish the existing pending rows (%d)? By default the relay publishes up to 10,000 and refuses to start with more. "+
 				"skip marks them as published.", pending)})

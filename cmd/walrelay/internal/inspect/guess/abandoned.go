@@ -24,19 +24,17 @@ func (g *guesser) abandonedFilter() (all []Condition) {
 			continue
 		}
 
-		g.findings[c.Name].Roles = "state"
-		g.findings[c.Name].Evidence = "its name: it flags abandoned rows"
-		g.result.StateColumns = append(g.result.StateColumns, c.Name)
+		g.mapState(c.Name, "its name: it flags abandoned rows")
 	}
 	return all
 }
 
 // pendingByTimestamp sets OUTBOX_PENDING for a table without a status column. Without extra filters
 // the default, a NULL published_at, needs no setting.
-func (g *guesser) pendingByTimestamp(filters []Condition, add func(question, name string, values ...string)) {
+func (g *guesser) pendingByTimestamp(filters []Condition) {
 	if len(filters) == 0 {
 		return
 	}
 	g.result.Pending = append([]Condition{{g.result.PublishedColumn, Null}}, filters...)
-	add("", "OUTBOX_PENDING", formatConditions(g.result.Pending...))
+	g.set("OUTBOX_PENDING", formatConditions(g.result.Pending...))
 }

@@ -166,13 +166,8 @@ func (g *guesser) otherMarksFilter(status string) (all []Condition) {
 			continue
 		}
 
-		for _, value := range s.pending {
-			all = append(all, Condition{c.Name, value})
-		}
-
-		g.findings[c.Name].Roles = "state"
-		g.findings[c.Name].Evidence = "its name: rows with a value are sent or withdrawn"
-		g.result.StateColumns = append(g.result.StateColumns, c.Name)
+		all = append(all, s.pendingConditions()...)
+		g.mapState(c.Name, "its name: rows with a value are sent or withdrawn")
 		if s.isTime && !c.is(timestamp) {
 			g.result.TimeMark = c.Name
 		}

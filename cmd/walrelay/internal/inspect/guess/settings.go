@@ -23,8 +23,12 @@ func (g *guesser) ask(question, name string, values ...string) {
 
 // settings proposes the settings that differ from the defaults.
 func (g *guesser) settings() {
+	// The state decides which columns remain for the other settings, but is printed after some of them.
+	g.proposeState()
+	states := g.result.Settings
+	g.result.Settings = nil
+
 	g.set("OUTBOX_TABLE", g.table.Name.String())
-	states := g.stateSettings()
 	for _, r := range roleOrder {
 		column := g.roles[r].path()
 		_, exists := g.table.column(r.Default())
@@ -108,8 +112,8 @@ func (g *guesser) askForKey() {
 	}
 }
 
-// stateSettings determines how the table tracks publishing and returns the matching settings.
-func (g *guesser) stateSettings() []Setting {
+// proposeState determines how the table tracks publishing, and adds the matching settings.
+func (g *guesser) proposeState() {
 	s, found := g.libraryState()
 	if !found {
 		s, found = g.detectState()
@@ -123,10 +127,6 @@ func (g *guesser) stateSettings() []Setting {
 		g.result.StateColumns = []string{g.result.PublishedColumn}
 	}
 
-	var all []Setting
-	add := func(question, name string, values ...string) {
-		all = append(all, Setting{Name: name, Value: values[0], Question: question, Alternatives: values[1:]})
-	}
 	var filters []Condition
 	if !g.isDebezium() {
 		filters = append(g.abandonedFilter(), g.otherMarksFilter(s.column)...)
@@ -140,20 +140,18 @@ func (g *guesser) stateSettings() []Setting {
 
 	if !found {
 		if g.result.PublishedColumn == "" {
-			g.askAfterPublish(add)
+			g.askAfterPublish()
 		} else {
-			g.pendingByTimestamp(filters, add)
+			g.pendingByTimestamp(filters)
 		}
-		return all
+		return
 	}
 
 	if g.writersTime != "" {
-		add("Is this column NULL until a row is published? Choose - if it is not.", "OUTBOX_COLUMN_PUBLISHED_AT", g.writersTime, "-")
+		g.ask("Is this column NULL until a row is published? Choose - if it is not.", "OUTBOX_COLUMN_PUBLISHED_AT", g.writersTime, "-")
 	}
 
-	g.findings[s.column].Roles = "state"
-	g.findings[s.column].Evidence = s.evidence
-	g.result.StateColumns = append(g.result.StateColumns, s.column)
+	g.mapState(s.column, s.evidence)
 
 	each := func(values []string) (all []string) {
 		for _, v := range values {
@@ -162,33 +160,29 @@ func (g *guesser) stateSettings() []Setting {
 		return all
 	}
 
-	for _, v := range s.pending {
-		g.result.Pending = append(g.result.Pending, Condition{s.column, v})
-	}
-
-	if len(g.result.Pending) > 0 {
-		g.result.Pending = append(g.result.Pending, filters...)
+	if len(s.pending) > 0 {
+		g.result.Pending = append(s.pendingConditions(), filters...)
 	}
 
 	pending := func() {
 		if len(s.pending) == 0 {
-			add("Which value means that a row is pending?", "OUTBOX_PENDING", each(s.choices)...)
+			g.ask("Which value means that a row is pending?", "OUTBOX_PENDING", each(s.choices)...)
 		} else {
-			add("", "OUTBOX_PENDING", formatConditions(g.result.Pending...))
+			g.set("OUTBOX_PENDING", formatConditions(g.result.Pending...))
 		}
 	}
 
 	if s.published != "" {
 		g.result.Published = &Condition{s.column, s.published}
 		pending()
-		add("", "OUTBOX_PUBLISHED", formatConditions(*g.result.Published))
-		return all
+		g.set("OUTBOX_PUBLISHED", formatConditions(*g.result.Published))
+		return
 	}
 
 	question := fmt.Sprintf("Which value of %s marks a row as published?", s.column)
 	if g.result.PublishedColumn != "" && !g.hasOtherStates(s) {
 		g.result.Pending = nil
-		g.pendingByTimestamp(filters, add)
+		g.pendingByTimestamp(filters)
 		question += fmt.Sprintf(" If unset, only %s is used.", g.result.PublishedColumn)
 	} else {
 		pending()
@@ -197,8 +191,14 @@ func (g *guesser) stateSettings() []Setting {
 		}
 	}
 
-	add(question, "OUTBOX_PUBLISHED", each(s.choices)...)
-	return all
+	g.ask(question, "OUTBOX_PUBLISHED", each(s.choices)...)
+}
+
+// mapState records that a column tells which rows are pending.
+func (g *guesser) mapState(column, evidence string) {
+	g.findings[column].Roles = "state"
+	g.findings[column].Evidence = evidence
+	g.addStateColumn(column)
 }
 
 // formatConditions produces the syntax of OUTBOX_PENDING and OUTBOX_PUBLISHED.
@@ -214,10 +214,10 @@ func formatConditions(all ...Condition) string {
 }
 
 // askAfterPublish adds the questions for a table that does not track publishing.
-func (g *guesser) askAfterPublish(add func(question, name string, values ...string)) {
+func (g *guesser) askAfterPublish() {
 	if g.library.afterPublish == "keep" {
-		add("This is an event store. Should rows stay untouched? Then only rows inserted after the first start are published.", "RELAY_AFTER_PUBLISH", "keep")
-		add("keep requires this mode.", "RELAY_MODE", "wal")
+		g.ask("This is an event store. Should rows stay untouched? Then only rows inserted after the first start are published.", "RELAY_AFTER_PUBLISH", "keep")
+		g.ask("keep requires this mode.", "RELAY_MODE", "wal")
 		return
 	}
 
@@ -234,14 +234,14 @@ func (g *guesser) askAfterPublish(add func(question, name string, values ...stri
 
 	question := "No column tracks publishing. May the relay delete published rows?"
 	if len(times) > 0 {
-		add("Is one of these NULL until a row is published? Choose - if none is.", "OUTBOX_COLUMN_PUBLISHED_AT", append(times, "-")...)
+		g.ask("Is one of these NULL until a row is published? Choose - if none is.", "OUTBOX_COLUMN_PUBLISHED_AT", append(times, "-")...)
 		question = "If no column tracks publishing, may the relay delete published rows?"
 	}
 	if g.library.afterPublish == "delete" {
 		question = fmt.Sprintf("May the relay delete published rows, as is usual with %s?", g.library.name)
 	}
 
-	add(question+" keep leaves them, and needs RELAY_MODE=wal.", "RELAY_AFTER_PUBLISH", "delete", "keep")
+	g.ask(question+" keep leaves them, and needs RELAY_MODE=wal.", "RELAY_AFTER_PUBLISH", "delete", "keep")
 	if g.library.afterPublish == "" && len(times) == 0 && !g.hasUnusableMark {
 		g.problemUnless("RELAY_AFTER_PUBLISH", anyValue, untracked, "", "")
 	}

@@ -29,6 +29,13 @@ type state struct {
 	isTime    bool // a published row has a time, although the column is not mapped as published_at
 }
 
+func (s state) pendingConditions() (all []Condition) {
+	for _, value := range s.pending {
+		all = append(all, Condition{s.column, value})
+	}
+	return all
+}
+
 // Common status values, most likely first.
 const (
 	pendingWords = "pending new unsent notsent unpublished notpublished unprocessed notprocessed notdispatched " +

@@ -24,22 +24,19 @@ func (g *guesser) warnUnusedKeysAndHeaders() {
 			continue
 		}
 
-		var evidence, advice string
+		var advice string
+		evidence := "looks like a key"
 		setting := "OUTBOX_COLUMN_PARTITION_KEY"
 		value := c.Name
 		switch key := keyName.MatchString(name) && !notKeyName.MatchString(name) || matchesRole(PartitionKey, c); {
 		case key && g.table.unique(c.Name):
-			evidence = "looks like a key"
 			advice = "Its values are unique, so it would order nothing. To use it anyway, set OUTBOX_COLUMN_PARTITION_KEY=" + c.Name + "."
 		case key && c.fitsRecordKey():
-			evidence = "looks like a key"
 			advice = "If it is the record key, set OUTBOX_COLUMN_PARTITION_KEY=" + c.Name + "."
 		case key && c.is(json):
-			evidence = "looks like a key"
 			advice = "A key can be one of its fields: set OUTBOX_COLUMN_PARTITION_KEY=" + c.Name + ".FIELD."
 			value = anyValue
 		case key:
-			evidence = "looks like a key"
 			advice = "A record key must be text, a uuid, an integer or bytea."
 		case !headersName.MatchString(name) || c.is(integer, uuid):
 			continue
