@@ -15,6 +15,9 @@ var (
 	timeAffix = regexp.MustCompile(`(at|on|time|timestamp|ts|date)?(utc)?(epoch|unix)?(ms|millis|micros|nanos|sec|secs|seconds)?$`)
 )
 
+// softDeletions are the words of a soft deletion, which some workers use as their mark.
+const softDeletions = "deleted archived removed"
+
 // flagSpellings lists how text columns spell false and true.
 var flagSpellings = [][2]string{
 	{"N", "Y"}, {"n", "y"}, {"0", "1"}, {"F", "T"}, {"f", "t"}, {"false", "true"}, {"False", "True"}, {"FALSE", "TRUE"},
@@ -36,7 +39,7 @@ func (c Column) flagName(words string) string {
 func (c Column) namesMarkTime() bool {
 	return slices.ContainsFunc(c.nameVariants(), func(name string) bool {
 		stem := strings.TrimPrefix(timeAffix.ReplaceAllString(name, ""), "date")
-		return oneOf(stem, publishedWords+" deleted exported pushed") && !oneOf(stem, "produced emitted") // writers may set those two
+		return oneOf(stem, publishedWords+" exported pushed "+softDeletions) && !oneOf(stem, "produced emitted") // writers may set those two
 	})
 }
 
@@ -97,7 +100,7 @@ func (c Column) otherMark() (state, bool) {
 	if c.Generated || strings.ContainsAny(c.Name, `,="`) {
 		return state{}, false
 	}
-	if s, ok := c.flagState(false); ok && c.flagName("deleted") != "" {
+	if s, ok := c.flagState(false); ok && c.flagName(softDeletions) != "" {
 		return s, true
 	}
 
@@ -121,7 +124,11 @@ func (c Column) otherMark() (state, bool) {
 }
 
 func (c Column) isSoftDeletion() bool {
-	return c.fitsPublishedAt() && timeAffix.ReplaceAllString(normalise(c.Name), "") == "deleted"
+	return c.fitsPublishedAt() && oneOf(timeAffix.ReplaceAllString(normalise(c.Name), ""), softDeletions)
+}
+
+func (c Column) namesSoftDeletion() bool {
+	return slices.ContainsFunc(strings.Fields(softDeletions), func(word string) bool { return strings.Contains(normalise(c.Name), word) })
 }
 
 // isSet reports whether a sampled row has a value that is not pending.
@@ -134,7 +141,7 @@ func (s state) isSet(c Column) bool {
 func (g *guesser) onlyMark() (state, bool) {
 	for _, c := range g.table.Columns {
 		s, ok := c.otherMark()
-		if !ok || g.isMapped(c.Name) || (strings.Contains(normalise(c.Name), "deleted") && !s.isSet(c)) {
+		if !ok || g.isMapped(c.Name) || (c.namesSoftDeletion() && !s.isSet(c)) {
 			continue
 		}
 
@@ -158,11 +165,17 @@ func (g *guesser) onlyMark() (state, bool) {
 	return state{}, false
 }
 
-// otherMarksFilter returns the conditions that exclude the rows with an otherMark, if the table has such rows.
-func (g *guesser) otherMarksFilter(status string) (all []Condition) {
+// otherMarksFilter returns the conditions that exclude the rows with an otherMark, if the table has such rows. Next to
+// a mark that is in use, the column may well be data of the event, so warnIgnoredMarks only names it.
+func (g *guesser) otherMarksFilter(status state) (all []Condition) {
+	statusColumn, _ := g.table.column(status.column)
+	if len(g.columnFor(PublishedAt).samples()) > 0 || slices.Contains(statusColumn.samples(), status.published) {
+		return nil
+	}
+
 	for _, c := range g.table.Columns {
 		s, ok := c.otherMark()
-		if !ok || g.isMapped(c.Name) || c.Name == status || !s.isSet(c) {
+		if !ok || g.isMapped(c.Name) || c.Name == status.column || !s.isSet(c) {
 			continue
 		}
 
@@ -178,7 +191,7 @@ func (g *guesser) otherMarksFilter(status string) (all []Condition) {
 // reportUnusableMarks names the unmapped columns that look like a mark, in a table that has no other.
 func (g *guesser) reportUnusableMarks() {
 	for _, c := range g.table.Columns {
-		looksLikeMark := c.flagName(flags+" "+invertedFlags) != "" || (c.namesMarkTime() && !strings.Contains(normalise(c.Name), "deleted"))
+		looksLikeMark := c.flagName(flags+" "+invertedFlags) != "" || (c.namesMarkTime() && !c.namesSoftDeletion())
 		if g.isMapped(c.Name) || !looksLikeMark || c.fitsPublishedAt() {
 			continue
 		}
@@ -188,4 +201,36 @@ func (g *guesser) reportUnusableMarks() {
 		g.problemUnless("OUTBOX_PENDING", anyValue, c.Name+" seems to record which rows are published, but its type or its values do not show how: "+
 			"set OUTBOX_PENDING to its value in a pending row and OUTBOX_PUBLISHED to another, or the sent rows are published again", "", "")
 	}
+}
+
+// warnIgnoredMarks names the unmapped columns that may be a mark: an otherMark next to the chosen one, and any flag if there is none.
+func (g *guesser) warnIgnoredMarks() {
+	if g.isDebezium() || g.library.afterPublish != "" || g.result.Undecided {
+		return
+	}
+
+	pending := g.result.Pending
+	if len(pending) == 0 && g.has(PublishedAt) {
+		pending = []Condition{{g.result.PublishedColumn, Null}}
+	}
+
+	for _, c := range g.table.Columns {
+		s, isMark := c.otherMark()
+		switch {
+		case g.isMapped(c.Name):
+		case len(pending) == 0 && c.isFlag():
+			g.warn("%s is a flag that is not used. If it records which rows are sent, set OUTBOX_PENDING to its value in a pending row "+
+				"and OUTBOX_PUBLISHED to the other, or the sent rows are published again.", c.Name)
+		case len(pending) > 0 && isMark && s.isSet(c):
+			g.warn("%s is set in some rows, which does not keep them from being published. If it means sent or withdrawn, set OUTBOX_PENDING=%s.",
+				c.Name, formatConditions(slices.Concat(pending, s.pendingConditions())...))
+		}
+	}
+}
+
+// isFlag reports whether the column is a boolean, or has both values of another spelling.
+func (c Column) isFlag() bool {
+	pair, ok := c.flagValues()
+	known := slices.Compact(slices.Sorted(slices.Values(c.knownValues())))
+	return c.is(boolean) || (ok && slices.Equal(known, pair[:]))
 }

@@ -133,16 +133,7 @@ func (c Column) fitsHeaders() bool {
 
 // fitsTopic reports whether at least half of the sampled values are valid topic names.
 func (c Column) fitsTopic() bool {
-	var all, valid int64
-	for _, s := range c.Seen {
-		if !s.Null {
-			all += s.Rows
-			if validTopic().MatchString(s.Value) {
-				valid += s.Rows
-			}
-		}
-	}
-	return c.is(text) && 2*valid >= all
+	return c.is(text) && 2*c.countRows(validTopic().MatchString) >= c.countRows(anyText)
 }
 
 var validTopic = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`) })

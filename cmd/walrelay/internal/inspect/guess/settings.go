@@ -129,7 +129,7 @@ func (g *guesser) proposeState() {
 
 	var filters []Condition
 	if !g.isDebezium() {
-		filters = append(g.abandonedFilter(), g.otherMarksFilter(s.column)...)
+		filters = append(g.abandonedFilter(), g.otherMarksFilter(s)...)
 	} else if found {
 		found = false
 		g.findings[s.column].Evidence = ignoredByDebezium
@@ -270,14 +270,20 @@ func (g *guesser) libraryState() (state, bool) {
 }
 
 // detectState picks the status column. It prefers an unambiguous name, then a known published
-// value.
+// value, and then a name without an affix.
 func (g *guesser) detectState() (found state, detected bool) {
+	markedRows := g.columnFor(PublishedAt).countRows(anyText)
 	for _, c := range g.table.Columns {
-		if g.isMapped(c.Name) {
+		s, ok := g.table.stateOf(c)
+		if !ok || g.isMapped(c.Name) {
 			continue
 		}
-		s, ok := g.table.stateOf(c)
-		if ok && (!detected || s.certain && !found.certain || s.published != "" && found.published == "" && s.certain == found.certain) {
+		if s.isAffixed && c.countRows(func(v string) bool { return v == s.published }) < markedRows {
+			continue // sent rows would be pending
+		}
+
+		hasBetterValues := s.published != "" && (found.published == "" || (found.isAffixed && !s.isAffixed))
+		if !detected || (s.certain && !found.certain) || (hasBetterValues && s.certain == found.certain) {
 			found = s
 			detected = true
 		}

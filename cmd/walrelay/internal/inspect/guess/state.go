@@ -26,6 +26,7 @@ type state struct {
 	choices   []string // candidates for whichever value is unknown
 	evidence  string
 	certain   bool // the name clearly refers to publishing
+	isAffixed bool // a flag whose name has more than its word, as was_delivered has, and that may thus be data of the event
 	isTime    bool // a published row has a time, although the column is not mapped as published_at
 }
 
@@ -62,7 +63,9 @@ func (t *Table) stateOf(c Column) (state, bool) {
 	}
 
 	if flag := c.flagName(flags + " " + invertedFlags); flag != "" {
-		return c.flagState(oneOf(flag, invertedFlags))
+		s, ok := c.flagState(oneOf(flag, invertedFlags))
+		s.isAffixed = flag != name
+		return s, ok
 	}
 
 	if c.isSequence() || !c.is(text, integer) || !hasSuffix(name, "status", "state", "statusname", "statuscode", "statusid", "stateid") {

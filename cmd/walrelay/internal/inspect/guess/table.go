@@ -175,3 +175,15 @@ func (t *Table) unique(name string) bool {
 func (t *Table) primary(name string) bool {
 	return slices.ContainsFunc(t.Indexes, func(i Index) bool { return i.Primary && slices.Equal(i.Columns, []string{name}) })
 }
+
+// countRows returns the number of sampled rows whose value is not NULL and matches.
+func (c Column) countRows(matches func(string) bool) (rows int64) {
+	for _, seen := range c.Seen {
+		if !seen.Null && matches(seen.Value) {
+			rows += seen.Rows
+		}
+	}
+	return rows
+}
+
+func anyText(string) bool { return true }

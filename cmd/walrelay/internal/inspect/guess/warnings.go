@@ -15,6 +15,7 @@ func (g *guesser) warn(format string, args ...any) {
 func (g *guesser) addWarnings() {
 	g.result.Warnings = append(g.result.Warnings, g.library.warnings...)
 	g.warnFilter()
+	g.warnIgnoredMarks()
 	g.warnAlternatives()
 	g.warnUnmapped()
 	g.warnUnusedKeysAndHeaders()
