@@ -3,6 +3,7 @@ package advice
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -120,7 +121,7 @@ func writersOffset(t rowTimes, zone *time.Location) (offset time.Duration, evide
 		isExact := (*t.afterMark - offset).Abs() <= zoneTolerance
 		sameZone := t.markLacksZone && offset == 0 // another publisher may have stored its local time too
 		switch shift := offset - assumed; {
-		case !isExact || sameZone || offset < -12*time.Hour || offset > 14*time.Hour:
+		case !isExact || sameZone || !isOffsetInUse(offset) || hasOffset(zone, t.now, offset):
 		case shift > 0:
 			return offset, "the newest rows appear to be created " + hoursText(shift) + " after they were published"
 		case shift <= -time.Hour: // a shorter delay is more likely a backlog
@@ -139,6 +140,20 @@ func writersOffset(t rowTimes, zone *time.Location) (offset time.Duration, evide
 		offset = (*t.afterNow + time.Hour/2).Round(time.Hour)
 	}
 	return offset, "the newest row is " + hoursText(ahead) + " in the future"
+}
+
+// isOffsetInUse tells a time zone from most delays that happen to be a multiple of zoneStep.
+func isOffsetInUse(offset time.Duration) bool {
+	fractional := []float64{-9.5, -3.5, -2.5, 3.5, 4.5, 5.5, 5.75, 6.5, 8.75, 9.5, 10.5, 12.75, 13.75}
+	return offset >= -12*time.Hour && offset <= 14*time.Hour && (offset%time.Hour == 0 || slices.Contains(fractional, offset.Hours()))
+}
+
+// hasOffset reports whether the zone has that offset in winter or in summer. The newest rows can predate a change of the clocks.
+func hasOffset(zone *time.Location, now time.Time, offset time.Duration) bool {
+	return slices.ContainsFunc([]time.Month{time.January, time.July}, func(month time.Month) bool {
+		_, seconds := time.Date(now.Year(), month, 1, 0, 0, 0, 0, zone).Zone()
+		return offset == time.Duration(seconds)*time.Second
+	})
 }
 
 func hoursText(d time.Duration) string {
