@@ -1,15 +1,18 @@
 package doctor
 
 import (
+	"context"
 	"crypto/tls"
 	"fmt"
 	"net"
 	"slices"
 
 	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/decoder"
 	"walrelay/outbox/identity"
+	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
@@ -107,4 +110,34 @@ func mergeChecklists(items []Finding, pipelines int, selected bool) (merged []Fi
 	}
 
 	return merged
+}
+
+// tableChecklist reports what the relay cannot do yet, because of the table or the way it is used.
+func (d *database) tableChecklist(ctx context.Context, deleter advice.Deleter) {
+	if d.outbox.MessagePrefix != "" { // messages require keep, and are never polled
+		return
+	}
+
+	if d.outbox.AfterPublish == checkpoint.Keep {
+		when := ""
+		if !state.For(&d.outbox).HadLeader(ctx, d.conn, d.server) {
+			when = "once a relay streams with the present settings, "
+		}
+		d.todo("keep", "with RELAY_AFTER_PUBLISH=keep there is no automatic recovery from a lost slot, no disk guard, no retention and no replay",
+			do("%srun walrelay migrate mark as the table's owner, and roll out the settings that it prints", when))
+	}
+
+	if deleter == advice.Application {
+		d.todo("deleted rows", "most rows are deleted without being marked as published: if that precedes publishing, a lost slot loses their events",
+			do("stop deleting rows in the application, and let the relay delete them with OUTBOX_RETENTION"))
+	}
+
+	// WAL mode depends on this order too: it reads the table at the first start and after losing its slot.
+	order, err := advice.Order(ctx, d.conn, &d.outbox, d.server)
+	if err != nil {
+		d.warn("order", err.Error())
+	}
+	if order != nil {
+		d.todo("row order", order.Warning, do("%s", order.Then))
+	}
 }

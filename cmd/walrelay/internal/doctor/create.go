@@ -94,27 +94,6 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 	return good
 }
 
-// checkNewTopic checks the replication settings that a topic created by the relay would have.
-func (c *cluster) checkNewTopic(t topic) bool {
-	minISR := number(t.configs["min.insync.replicas"])
-	switch {
-	case t.replicas <= 0 || minISR == 0:
-		c.skip("replicas", "not checked: Kafka does not report the settings of "+t.name)
-		return true
-	case minISR > t.replicas && len(c.brokers) >= minISR:
-		c.tooFewReplicas(t, minISR, set("KAFKA_TOPIC_REPLICATION_FACTOR=%d", min(minISR+1, len(c.brokers))))
-	case minISR > t.replicas:
-		c.tooFewReplicas(t, minISR, set("KAFKA_TOPIC_CONFIG=min.insync.replicas=%d", t.replicas))
-	case len(c.brokers) > 1 && (t.replicas == 1 || minISR == 1):
-		c.warn("replicas", fmt.Sprintf("%s would have %s and min.insync.replicas=%d: one broker failure can lose events",
-			t.name, printer.Count(t.replicas, "replica"), minISR),
-			set("KAFKA_TOPIC_REPLICATION_FACTOR=%d", min(3, len(c.brokers))), set("KAFKA_TOPIC_CONFIG=min.insync.replicas=%d", min(2, len(c.brokers))))
-	default:
-		return true
-	}
-	return false
-}
-
 func (c *cluster) tryCreate(ctx context.Context, missing []topic) ([]kmsg.CreateTopicsResponseTopic, error) {
 	ctx, done := context.WithTimeout(ctx, requestTimeout)
 	defer done()

@@ -4,8 +4,11 @@ package doctor
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/config"
 	"walrelay/postgres"
@@ -159,3 +162,60 @@ func (c *checker) noWAL(check, text string, fix ...Step) {
 
 // oneLine collapses the whitespace of multi-line server messages.
 func oneLine(text string) string { return strings.Join(strings.Fields(text), " ") }
+
+// failWith is fail for an error, which may include its fix.
+func (c *checker) failWith(check string, err error) {
+	text, fix := explain(err)
+	c.fail(check, text, fix...)
+}
+
+// noWALWith is noWAL for an error, which may include its fix.
+func (d *database) noWALWith(check string, err error) {
+	text, fix := explain(err)
+	d.noWAL(check, text, fix...)
+}
+
+// refuses reports the result of a check that the relay also makes, and returns true if it is a refusal.
+// Any other error is a warning, because the check itself has failed.
+func (c *checker) refuses(check string, err error) bool {
+	fatal, refused := errors.AsType[*postgres.FatalError](err)
+	if refused {
+		c.fail(check, fatal.Reason, fixSteps(fatal.Remedy)...)
+	} else if err != nil {
+		c.warn(check, err.Error())
+	}
+	return refused
+}
+
+// explain splits an error into its description and its fix.
+func explain(err error) (text string, fix []Step) {
+	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
+		return withCause(fatal.Reason, fatal.Err), fixSteps(fatal.Remedy)
+	}
+	if mode, ok := errors.AsType[*postgres.ModeError](err); ok {
+		return withCause(mode.Reason, mode.Err), fixSteps(mode.Remedy)
+	}
+	return err.Error(), nil
+}
+
+func withCause(reason string, cause error) string {
+	if pg, answered := errors.AsType[*pgconn.PgError](cause); answered {
+		return reason + ": " + pg.Message
+	}
+	if cause != nil {
+		return reason + ": " + cause.Error()
+	}
+	return reason
+}
+
+// fixSteps splits a remedy into instructions and statements.
+func fixSteps(remedy string) (steps []Step) {
+	for part, isSQL := range postgres.SplitSQL(strings.TrimPrefix(remedy, "or ")) {
+		if isSQL {
+			steps = append(steps, Step{SQL, part})
+		} else if part != "" {
+			steps = append(steps, Step{Do, part})
+		}
+	}
+	return steps
+}

@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/delivery"
@@ -168,5 +171,106 @@ func (c *cluster) checkCheckpointRecords(ctx context.Context) {
 			reported = problem
 			c.fail(check, problem, do("%s", hint))
 		}
+	}
+}
+
+// checkTransactionSettings checks the broker settings that prevent a transactional producer from starting.
+func (c *cluster) checkTransactionSettings(ctx context.Context) {
+	const (
+		check       = "transactions"
+		maxTimeout  = "transaction.max.timeout.ms"
+		logReplicas = "transaction.state.log.replication.factor"
+	)
+
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	resources, err := kadm.NewClient(c.client).DescribeBrokerConfigs(ctx, int32(c.alive))
+	settings := make(map[string]int)
+	for _, r := range resources {
+		for _, config := range r.Configs {
+			settings[config.Key] = number(config.MaybeValue())
+		}
+	}
+	if err != nil || settings[maxTimeout] == 0 {
+		c.skip(check, "the brokers' transaction settings were not checked: reading them requires DescribeConfigs on the cluster")
+		return
+	}
+
+	if needed := int(sink.TransactionTimeout.Milliseconds()); settings[maxTimeout] < needed {
+		c.fail(check, fmt.Sprintf("%s is %d, below the relay's transaction timeout", maxTimeout, settings[maxTimeout]),
+			do("set %s to at least %d on the brokers", maxTimeout, needed))
+	}
+
+	if settings[logReplicas] <= len(c.brokers) {
+		return
+	}
+
+	if log, err := c.describe(ctx, []string{"__transaction_state"}); err == nil && len(log) == 1 && log[0].ErrorCode == kerr.UnknownTopicOrPartition.Code {
+		c.fail(check, fmt.Sprintf("Kafka cannot create its transaction log: %s is %d, but the cluster has %s",
+			logReplicas, settings[logReplicas], printer.Count(len(c.brokers), "broker")),
+			do("add brokers, or lower %s and transaction.state.log.min.isr", logReplicas))
+	}
+}
+
+const (
+	transactionVersion = "transaction.version"
+
+	// markerRisk is described under "Older transaction protocols" in the manual.
+	markerRisk = "without transaction.version=2 and Kafka 4.2, a request that is delayed between brokers can lose or duplicate events"
+)
+
+// transactionProtocol tells whether the brokers reject a late transaction marker. Each field is true only if all brokers confirm it.
+type transactionProtocol struct {
+	supported     bool // transaction.version=2
+	enabled       bool
+	checksMarkers bool // KIP-1228
+}
+
+func (p transactionProtocol) safe() bool { return p.enabled && p.checksMarkers }
+
+func (p transactionProtocol) upgradable() bool { return p.supported && !p.enabled }
+
+// readTransactionProtocol asks every broker, because they differ during an upgrade.
+func (c *cluster) readTransactionProtocol(ctx context.Context) transactionProtocol {
+	if c.unreachable > 0 {
+		return transactionProtocol{} // checkBrokers has reported them, and waited for those that hang
+	}
+
+	each := make([]transactionProtocol, len(c.brokers))
+	var group errgroup.Group
+	for i, b := range c.brokers {
+		group.Go(func() error {
+			resp, err := c.apiVersions(ctx, int(b.NodeID))
+			if err == nil {
+				each[i] = protocolOf(resp)
+			}
+			return err
+		})
+	}
+	if group.Wait() != nil {
+		return transactionProtocol{}
+	}
+
+	all := transactionProtocol{supported: true, enabled: true, checksMarkers: true}
+	for _, p := range each {
+		all.supported = all.supported && p.supported
+		all.enabled = all.enabled && p.enabled
+		all.checksMarkers = all.checksMarkers && p.checksMarkers
+	}
+	return all
+}
+
+func protocolOf(resp *kmsg.ApiVersionsResponse) transactionProtocol {
+	return transactionProtocol{
+		supported: slices.ContainsFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool {
+			return f.Name == transactionVersion && f.MaxVersion >= 2
+		}),
+		enabled: slices.ContainsFunc(resp.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+			return f.Name == transactionVersion && f.MaxVersionLevel >= 2
+		}),
+		checksMarkers: slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+			return k.ApiKey == kmsg.WriteTxnMarkers.Int16() && k.MaxVersion >= 2
+		}),
 	}
 }

@@ -110,17 +110,3 @@ func (d *database) findUnpublishedTable(ctx context.Context) (*outbox.Table, err
 
 	return nil, nil
 }
-
-// checkPolledRowFilter warns of the publication's row filter, which also applies with RELAY_MODE=polling.
-func (d *database) checkPolledRowFilter(ctx context.Context) {
-	if d.server.Definition.Filter == "" {
-		return
-	}
-
-	status, err := d.slots.Status(ctx, d.conn)
-	if err != nil {
-		d.warn("publication", err.Error())
-		return
-	}
-	d.warnOfRowFilter(status)
-}

@@ -325,3 +325,13 @@ func (c *cluster) requestProducerID(ctx context.Context) error {
 	}
 	return kerr.ErrorForCode(resp.ErrorCode)
 }
+
+func (c *cluster) apiVersions(ctx context.Context, broker int) (*kmsg.ApiVersionsResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.ClientSoftwareName = "walrelay"
+	req.ClientSoftwareVersion = "1"
+	return req.RequestWith(ctx, c.client.Broker(broker))
+}

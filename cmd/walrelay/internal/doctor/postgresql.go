@@ -2,13 +2,9 @@ package doctor
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/postgres"
 	"walrelay/postgres/setup"
@@ -152,94 +148,4 @@ func (d *database) runChecks(ctx context.Context) routes {
 		return routes{}
 	}
 	return d.route(ctx)
-}
-
-// checkServer checks the connection, version, recovery state and clock.
-func (d *database) checkServer(ctx context.Context) {
-	reportedPID := d.conn.PgConn().PID()
-	var pid uint32
-	sent := time.Now()
-	var clock time.Time
-	err := d.conn.QueryRow(ctx, "SELECT pg_backend_pid(), clock_timestamp()").Scan(&pid, &clock)
-	answered := time.Now()
-	if err != nil {
-		d.fail("connection", err.Error())
-		return
-	}
-
-	transport := ""
-	if reportedPID != pid {
-		transport = ", through a pooler or a proxy"
-	}
-	d.ok("connection", "role %q in database %q%s", d.outbox.Database.User, d.server.Database, transport)
-	d.checkVersion()
-
-	switch {
-	case d.server.Standby:
-		d.fail("primary", "the server is a read-only standby",
-			do("point DATABASE_URL at the primary, or list all servers in it with target_session_attrs=read-write"))
-	case postgres.IsReadOnly(d.conn.PgConn()):
-		d.fail("primary", "default_transaction_read_only is on, so the relay waits", fixSteps(postgres.ReadOnlyAdvice(d.outbox.Database.User))...)
-	default:
-		d.ok("primary", "the server accepts writes")
-	}
-
-	d.clock("PostgreSQL", sent, clock, answered)
-}
-
-// failWith is fail for an error, which may include its fix.
-func (c *checker) failWith(check string, err error) {
-	text, fix := explain(err)
-	c.fail(check, text, fix...)
-}
-
-// noWALWith is noWAL for an error, which may include its fix.
-func (d *database) noWALWith(check string, err error) {
-	text, fix := explain(err)
-	d.noWAL(check, text, fix...)
-}
-
-// explain splits an error into its description and its fix.
-func explain(err error) (text string, fix []Step) {
-	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
-		return withCause(fatal.Reason, fatal.Err), fixSteps(fatal.Remedy)
-	}
-	if mode, ok := errors.AsType[*postgres.ModeError](err); ok {
-		return withCause(mode.Reason, mode.Err), fixSteps(mode.Remedy)
-	}
-	return err.Error(), nil
-}
-
-func withCause(reason string, cause error) string {
-	if pg, answered := errors.AsType[*pgconn.PgError](cause); answered {
-		return reason + ": " + pg.Message
-	}
-	if cause != nil {
-		return reason + ": " + cause.Error()
-	}
-	return reason
-}
-
-// fixSteps splits a remedy into instructions and statements.
-func fixSteps(remedy string) (steps []Step) {
-	for part, isSQL := range postgres.SplitSQL(strings.TrimPrefix(remedy, "or ")) {
-		if isSQL {
-			steps = append(steps, Step{SQL, part})
-		} else if part != "" {
-			steps = append(steps, Step{Do, part})
-		}
-	}
-	return steps
-}
-
-// refuses reports the result of a check that the relay also makes, and returns true if it is a refusal.
-// Any other error is a warning, because the check itself has failed.
-func (c *checker) refuses(check string, err error) bool {
-	fatal, refused := errors.AsType[*postgres.FatalError](err)
-	if refused {
-		c.fail(check, fatal.Reason, fixSteps(fatal.Remedy)...)
-	} else if err != nil {
-		c.warn(check, err.Error())
-	}
-	return refused
 }

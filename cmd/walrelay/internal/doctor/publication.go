@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
@@ -178,4 +179,81 @@ func (d *database) predatesPublication(ctx context.Context, shows state.Shows) b
 	}
 
 	return postgres.HasCode(err, pgerrcode.UndefinedObject)
+}
+
+// missingColumns reports the columns that the publication omits, separately for each cause.
+func (d *database) missingColumns(ctx context.Context, report func(string, ...Step)) {
+	var plain, stored, never []string
+	var hasList, publishesStored bool
+	err := d.conn.QueryRow(ctx, `/* walrelay:omitted-columns */
+WITH c AS (SELECT attname::text AS name, attgenerated AS kind, attgenerated = 's' AND $4::int >= 180000 AS can_stream
+           FROM pg_attribute WHERE attrelid = $1 AND attname = ANY ($3::text[]) ORDER BY attnum)
+SELECT ARRAY(SELECT name FROM c WHERE kind = ''), ARRAY(SELECT name FROM c WHERE can_stream), ARRAY(SELECT name FROM c WHERE kind <> '' AND NOT can_stream),
+       EXISTS (SELECT FROM pg_publication_rel r WHERE r.prpubid = p.oid AND r.prrelid = $1 AND to_jsonb(r)->>'prattrs' IS NOT NULL),
+       coalesce(to_jsonb(p)->>'pubgencols' = 's', false)
+FROM pg_publication p WHERE p.pubname = $2`, d.server.TableOID, d.cfg.Replication.Publication, d.status.MissingColumns, d.server.Version).
+		Scan(&plain, &stored, &never, &hasList, &publishesStored)
+	if err != nil {
+		report(fmt.Sprintf("omits columns: %s: %v", strings.Join(d.status.MissingColumns, ", "), err))
+		return
+	}
+
+	var fix []Step
+	if len(stored) > 0 && !publishesStored {
+		fix = append(fix, sql("ALTER PUBLICATION %s SET (publish_generated_columns = stored)", postgres.Ident(d.cfg.Replication.Publication)))
+	}
+	if hasList {
+		fix = append(fix, fixSteps(d.alteration().ShowTables(d.slots.WholeTableSQL(d.status.RowFilter)...))...)
+	}
+
+	if omitted := append(plain, stored...); len(omitted) > 0 {
+		report("omits columns: "+strings.Join(omitted, ", "), fix...)
+	}
+
+	if len(never) > 0 {
+		report("omits generated columns, which can be streamed only from PostgreSQL 18 and only if they are STORED: "+strings.Join(never, ", "),
+			do("change the setting that names such a column to the column or JSON field that it is computed from, as in OUTBOX_COLUMN_AGGREGATE_ID=payload.order"))
+	}
+}
+
+// viaRootFix makes the publication publish a partitioned table under its own name.
+func (d *database) viaRootFix(ctx context.Context) []Step {
+	name := postgres.Ident(d.cfg.Replication.Publication)
+	fix := fixSteps(d.alteration().ShowDefinition("ALTER PUBLICATION " + name + " SET (publish_via_partition_root = true)"))
+	var listed bool
+	err := d.conn.QueryRow(ctx, `/* walrelay:root-listed */
+SELECT puballtables OR EXISTS (SELECT FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = $1) FROM pg_publication p WHERE pubname = $2`,
+		d.server.TableOID, d.cfg.Replication.Publication).Scan(&listed)
+	if err == nil && !listed {
+		fix = append(fix, fixSteps(d.alteration().ShowTables(d.slots.AddTableSQL()))...)
+	}
+	return fix
+}
+
+// publicationChecklist reports a publication with other tables.
+func (d *database) publicationChecklist(ctx context.Context) {
+	scope, err := d.slots.ReadScope(ctx, d.conn, d.server.TableOID)
+	if err != nil {
+		d.warn("publication", err.Error())
+	}
+	if !scope.OtherTables || !d.status.Member {
+		return
+	}
+
+	d.todo("publication", fmt.Sprintf("%q includes other tables: PostgreSQL sends their changes to the relay too, and events wait meanwhile",
+		d.cfg.Replication.Publication), do("%s", scope.NarrowAdvice()), sql("%s", d.slots.NarrowSQL(scope, d.status.RowFilter)))
+}
+
+// checkPolledRowFilter warns of the publication's row filter, which also applies with RELAY_MODE=polling.
+func (d *database) checkPolledRowFilter(ctx context.Context) {
+	if d.server.Definition.Filter == "" {
+		return
+	}
+
+	status, err := d.slots.Status(ctx, d.conn)
+	if err != nil {
+		d.warn("publication", err.Error())
+		return
+	}
+	d.warnOfRowFilter(status)
 }
