@@ -2,14 +2,8 @@ package decoder
 
 import "testing"
 
-// rowForms returns one row of 11 columns and about 300 bytes, in text and in binary format.
-func rowForms() map[string][]byte {
-	return map[string][]byte{"text": encodeInsert(1, nativeText()), "binary": encodeInsert(1, nativeBinary())}
-}
-
 func TestDecodeAllocatesNothing(t *testing.T) {
-	rows := rowForms()
-	rows["of another relation"] = encodeInsert(2, nativeText())
+	rows := map[string][]byte{"of the outbox": encodeInsert(1, nativeText()), "of another relation": encodeInsert(2, nativeText())}
 	large := largeRow("payload")
 
 	for name, msg := range rows {
@@ -31,14 +25,14 @@ func TestDecodeAllocatesNothing(t *testing.T) {
 	columns := nativeColumns()
 	columns[colAggregateID].oid = 2950
 	columns[colPartitionKey].oid = 20
-	keys := encodeInsert(1, set(set(nativeBinary(), colAggregateID, wire(exampleUUID16)), colPartitionKey, wire("\x00\x00\x00\x00\x00\x00\x00\x07")))
+	keys := encodeInsert(1, set(set(nativeText(), colAggregateID, text(exampleUUID)), colPartitionKey, text("7")))
 	d := described(t, columns, 0)
 	if allocs := testing.AllocsPerRun(1000, func() {
 		if _, err := d.Decode(keys); err != nil {
 			t.Fatal(err)
 		}
 	}); allocs != 0 {
-		t.Errorf("binary keys: %v allocations", allocs)
+		t.Errorf("uuid and integer keys: %v allocations", allocs)
 	}
 
 	for kind, msg := range map[Kind][]byte{KindBegin: examples()[0], KindCommit: examples()[1]} {
@@ -63,18 +57,16 @@ func TestDecodeAllocatesNothing(t *testing.T) {
 	}
 }
 
+// BenchmarkDecodeInsert decodes a row of 11 columns and about 300 bytes.
 func BenchmarkDecodeInsert(b *testing.B) {
-	for name, msg := range rowForms() {
-		b.Run(name, func(b *testing.B) {
-			d := described(b, nativeColumns(), 0)
-			b.SetBytes(int64(len(msg)))
-			b.ReportAllocs()
-			for b.Loop() {
-				if _, err := d.Decode(msg); err != nil {
-					b.Fatal(err)
-				}
-			}
-		})
+	msg := encodeInsert(1, nativeText())
+	d := described(b, nativeColumns(), 0)
+	b.SetBytes(int64(len(msg)))
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := d.Decode(msg); err != nil {
+			b.Fatal(err)
+		}
 	}
 }
 

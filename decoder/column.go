@@ -34,7 +34,7 @@ type pgType uint8
 
 const (
 	typeOther pgType = iota // any other built-in type
-	typeText                // also varchar, bpchar and name; text and binary formats are identical
+	typeText                // also varchar, bpchar and name
 	typeUser                // user-defined; read as text, which is correct for enums and citext
 	typeInt2
 	typeInt4

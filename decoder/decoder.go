@@ -1,7 +1,7 @@
 // Package decoder converts pgoutput messages and query results to outbox events. It serves the relay
 // itself: other programs may not rely on it, because any of its names can change in any release.
 //
-// It reads protocol version 1, with text or binary tuples. See "Logical Replication Message Formats"
+// It reads protocol version 1, with tuples in text format. See "Logical Replication Message Formats"
 // in the PostgreSQL manual.
 //
 // The package does no I/O other than reading from the argument of DecodeLarge. It does not panic on
@@ -30,9 +30,8 @@ type Begin struct {
 
 // Commit is the last message of a transaction. Only its EndLSN may be confirmed to the server.
 type Commit struct {
-	CommitLSN  pglogrepl.LSN // start of the commit record
-	EndLSN     pglogrepl.LSN // end of the commit record
-	commitTime time.Time     // UTC, microseconds
+	CommitLSN pglogrepl.LSN // start of the commit record
+	EndLSN    pglogrepl.LSN // end of the commit record
 }
 
 // Decoder decodes one replication session and caches its Relation and Type messages. It is not safe
@@ -69,13 +68,12 @@ type Decoder struct {
 	insert    bool // the last message was an insert into the table: event is valid
 	event     outbox.Event
 
-	row       []field     // the used columns of the current row; see relation.slots
-	tuple     []byte      // raw TupleData; nil after DecodeLarge
-	rowErr    error       // the row's first decoding error
-	errColumn string      // the column that caused rowErr
-	keyBytes  []byte      // buffer for a partition key of type bytea
-	texts     [3][36]byte // buffers for the text format of binary keys
-	jsonBuf   []byte      // buffer for strings extracted from JSON columns
+	row       []field // the used columns of the current row; see relation.slots
+	tuple     []byte  // raw TupleData; nil after DecodeLarge
+	rowErr    error   // the row's first decoding error
+	errColumn string  // the column that caused rowErr
+	keyBytes  []byte  // buffer for a partition key of type bytea
+	jsonBuf   []byte  // buffer for strings extracted from JSON columns
 	values    []outbox.Value
 	ref       []byte
 	large     largeReader
@@ -133,17 +131,14 @@ func (d *Decoder) Expect(columns []Column) {
 	}
 }
 
-// Decode decodes one pgoutput message, without its 25-byte XLogData header. A bytea payload in text
-// format is decoded in place, so a message can be decoded only once.
+// Decode decodes one pgoutput message, without its 25-byte XLogData header. A bytea payload is
+// decoded in place, so a message can be decoded only once.
 //
 // A *RowError affects only one row: Event returns its decodable columns and the stream can
 // continue. A *ShapeError means that the table does not match the column mapping. Any other error
 // means that the stream is malformed.
 func (d *Decoder) Decode(msg []byte) (Kind, error) {
-	d.kind = 0
-	d.insert = false
-	d.truncated = false
-	d.tuple = nil
+	d.clearResults()
 
 	if len(msg) == 0 {
 		return 0, errEmpty
@@ -175,6 +170,13 @@ func (d *Decoder) Decode(msg []byte) (Kind, error) {
 	default:
 		return 0, malformed(kind, 0, "unknown message type for protocol version 1")
 	}
+}
+
+func (d *Decoder) clearResults() {
+	d.kind = 0
+	d.insert = false
+	d.truncated = false
+	d.tuple = nil
 }
 
 // Begin returns the last message of KindBegin.
@@ -214,7 +216,7 @@ func (d *Decoder) decodeCommit(msg []byte) error {
 		return wrongSize(msg, commitSize)
 	}
 
-	d.commit = Commit{CommitLSN: m.CommitLSN, EndLSN: m.TransactionEndLSN, commitTime: m.CommitTime.UTC()}
+	d.commit = Commit{CommitLSN: m.CommitLSN, EndLSN: m.TransactionEndLSN}
 	return nil
 }
 

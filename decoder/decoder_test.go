@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"walrelay/outbox"
 )
@@ -24,24 +23,6 @@ func described(tb testing.TB, columns []column, rowLimit int) *Decoder {
 		tb.Fatal(err)
 	}
 	return d
-}
-
-func TestTextAndBinaryGiveTheSameEvent(t *testing.T) {
-	d := described(t, nativeColumns(), 0)
-	var lines []string
-	for _, row := range [][]field{nativeText(), nativeBinary()} {
-		if _, err := d.Decode(encodeInsert(1, row)); err != nil {
-			t.Fatal(err)
-		}
-		d.event.Size = 0
-		lines = append(lines, describeEvent(d.Event()))
-	}
-	if lines[0] != lines[1] {
-		t.Errorf("text   %s\nbinary %s", lines[0], lines[1])
-	}
-	if want := time.Date(2026, 11, 30, 10, 0, 0, 123456000, time.UTC); !d.Event().CreatedAt.Equal(want) {
-		t.Errorf("created at %s, want %s", d.Event().CreatedAt, want)
-	}
 }
 
 // set returns a copy of row with one column replaced.
@@ -67,18 +48,12 @@ func TestRowErrors(t *testing.T) {
 		{"row id hexadecimal", set(nativeText(), colID, text("2a")), "id", errInteger},
 		{"row id of 65 bits", set(nativeText(), colID, text("9223372036854775808")), "id", errInteger},
 		{"row id of many bits", set(nativeText(), colID, text(strings.Repeat("9", 100))), "id", errInteger},
-		{"row id of 4 bytes", set(nativeBinary(), colID, wire("\x00\x00\x00\x01")), "id", errWidth},
 		{"event id NULL", set(nativeText(), colEventID, null()), "event_id", errNull},
 		{"event id short", set(nativeText(), colEventID, text(exampleUUID[:35])), "event_id", errUUID},
 		{"event id no hex", set(nativeText(), colEventID, text("g"+exampleUUID[1:])), "event_id", errUUID},
 		{"event id dashes", set(nativeText(), colEventID, text(strings.ReplaceAll(exampleUUID, "-", "_"))), "event_id", errUUID},
-		{"event id of 15 bytes", set(nativeBinary(), colEventID, wire(exampleUUID16[1:])), "event_id", errWidth},
 		{"payload unsent", set(nativeText(), colPayload, unsent()), "payload", errUnsent},
-		{"payload jsonb without version", set(nativeBinary(), colPayload, wire("")), "payload", errJSONB},
-		{"payload jsonb version 2", set(nativeBinary(), colPayload, wire("\x02{}")), "payload", errJSONB},
-		{"headers jsonb version 2", set(nativeBinary(), colHeaders, wire("\x02{}")), "headers", errJSONB},
 		{"created at German", set(nativeText(), colCreatedAt, text("30.11.2026 10:00:00 UTC")), "created_at", errTimestamp},
-		{"created at of 4 bytes", set(nativeBinary(), colCreatedAt, wire("\x00\x00\x00\x00")), "created_at", errWidth},
 		{"published at unsent", set(nativeText(), colPublishedAt, unsent()), "published_at", errUnsent},
 		{"two columns", set(set(nativeText(), colPayload, unsent()), colEventID, text("")), "event_id", errUUID},
 	} {
@@ -116,23 +91,17 @@ func TestKeysAndDocumentsByType(t *testing.T) {
 		f       field
 		want    string // in the format of func value
 	}{
-		{"bigint key", colAggregateID, 20, wire("\xff\xff\xff\xff\xff\xff\xff\xff"), `"-1"`},
-		{"smallest bigint key", colAggregateID, 20, wire("\x80\x00\x00\x00\x00\x00\x00\x00"), `"-9223372036854775808"`},
 		{"bigint key in text", colAggregateID, 20, text("-1"), `"-1"`},
-		{"integer key", colAggregateID, 23, wire("\x00\x00\x00\x07"), `"7"`},
-		{"smallint key", colPartitionKey, 21, wire("\xff\xfe"), `"-2"`},
-		{"uuid key", colAggregateID, 2950, wire(exampleUUID16), `"` + exampleUUID + `"`},
+		{"integer key", colAggregateID, 23, text("7"), `"7"`},
+		{"smallint key", colPartitionKey, 21, text("-2"), `"-2"`},
 		{"uuid key in text", colAggregateID, 2950, text(exampleUUID), `"` + exampleUUID + `"`},
-		{"key of a user-defined type", colPartitionKey, 20000, wire("k"), `"k"`},
+		{"key of a user-defined type", colPartitionKey, 20000, text("k"), `"k"`},
 		{"char key", colAggregateID, 1042, text("k  "), `"k  "`},
 		{"bytea in text", colPayload, 17, text(`\x00ff5c`), "x00ff5c"},
-		{"bytea in binary", colPayload, 17, wire("\x00\xff"), "x00ff"},
 		{"empty bytea in text", colPayload, 17, text(`\x`), `""`},
-		{"jsonb in binary", colPayload, 3802, wire("\x01{}"), `"{}"`},
-		{"json in binary", colPayload, 114, wire("\x01{}"), `"\x01{}"`},
 		{"varchar", colPayload, 1043, text(""), `""`},
 		{"payload of a user-defined type", colPayload, 20000, text("x"), `"x"`},
-		{"headers as json", colHeaders, 114, wire("{}"), `"{}"`},
+		{"headers as json", colHeaders, 114, text("{}"), `"{}"`},
 		{"topic as name", colTopic, 19, text("a"), `"a"`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -214,7 +183,7 @@ func examples() [][]byte {
 	origin := append(append([]byte{'O'}, make([]byte, 8)...), "node\x00"...)
 	message := append(append([]byte{'M', 1}, make([]byte, 8)...), "prefix\x00\x00\x00\x00\x02ab"...)
 	return [][]byte{begin, commit, truncate, origin, message, encodeType(20000, "public", "mood"),
-		encodeRelation(1, "public", "outbox", nativeColumns()), encodeInsert(1, nativeText()), encodeInsert(1, nativeBinary())}
+		encodeRelation(1, "public", "outbox", nativeColumns()), encodeInsert(1, nativeText())}
 }
 
 func TestMalformed(t *testing.T) {
@@ -228,6 +197,7 @@ func TestMalformed(t *testing.T) {
 		"too many columns":                encodeInsert(1, append(nativeText(), null())),
 		"old tuple":                       append([]byte{'I', 0, 0, 0, 1, 'K'}, encodeInsert(1, nativeText())[6:]...),
 		"form of a column":                encodeInsert(1, set(nativeText(), colPayload, field{form: 'x'})),
+		"binary tuple":                    encodeInsert(1, set(nativeText(), colPayload, field{form: 'b'})),
 		"length of a column": append(append([]byte{'I', 0, 0, 0, 1, 'N', 0, 11, 't'}, binary.BigEndian.AppendUint32(nil, math.MaxUint32)...),
 			"42"...),
 		"number of relations": {'T', 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0, 1},

@@ -129,9 +129,9 @@ func checkValidRow(t *testing.T, d *Decoder) {
 		return
 	}
 
-	id := wire(exampleUUID16)
-	row := []field{text("42"), id, text("order"), id, wire("created"), text(`\x00ff`), wire("\x01{}"), text("t"),
-		wire("\x00\x00\x00\x00\x00\x00\x00\x07"), null(), null()}
+	id := text(exampleUUID)
+	row := []field{text("42"), id, text("order"), id, text("created"), text(`\x00ff`), text("{}"), text("t"),
+		text("7"), null(), null()}
 	if _, err := d.Decode(encodeInsert(1, row)); err != nil {
 		t.Fatal(err)
 	}

@@ -140,7 +140,7 @@ func describe(d *Decoder, kind Kind, err error) string {
 		line += fmt.Sprintf(" final %s xid %d at %s", b.FinalLSN, b.XID, b.CommitTime.Format(time.RFC3339Nano))
 	case KindCommit:
 		c := d.Commit()
-		line += fmt.Sprintf(" commit %s end %s at %s", c.CommitLSN, c.EndLSN, c.commitTime.Format(time.RFC3339Nano))
+		line += fmt.Sprintf(" commit %s end %s", c.CommitLSN, c.EndLSN)
 	case KindTruncate:
 		line += fmt.Sprintf(" ours %t", d.Truncated())
 	case KindInsert:

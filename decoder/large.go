@@ -19,10 +19,7 @@ const metadataLimit = 1 << 20
 // resumed from, so r must handle read deadlines itself. Memory use is at most 1 MiB, and about 1
 // KiB per mapped column for a row.
 func (d *Decoder) DecodeLarge(r io.Reader, n int) (Kind, error) {
-	d.kind = 0
-	d.insert = false
-	d.truncated = false
-	d.tuple = nil
+	d.clearResults()
 
 	if n <= 0 {
 		return 0, errEmpty
@@ -30,17 +27,12 @@ func (d *Decoder) DecodeLarge(r io.Reader, n int) (Kind, error) {
 
 	d.large.open(r, n, d.relation.width)
 	kind, err := d.decodeLarge(n)
-	if d.large.err == nil {
-		d.large.discard(d.large.left)
-	}
+	d.large.discard(d.large.left)
+	d.large.r = nil
 
-	readErr := d.large.err
-	d.large.close()
-	if readErr != nil {
-		d.kind = 0
-		d.insert = false
-		d.truncated = false
-		return kind, fmt.Errorf("read a %s of %d bytes: %w", kind, n, readErr)
+	if d.large.err != nil { // then err only describes the zeros that stand for the unread bytes
+		d.clearResults()
+		return kind, fmt.Errorf("read a %s of %d bytes: %w", kind, n, d.large.err)
 	}
 
 	return kind, err
@@ -72,9 +64,6 @@ func (d *Decoder) decodeLarge(n int) (Kind, error) {
 		}
 		return d.Decode(msg)
 	default:
-		if l.err != nil {
-			return 0, nil
-		}
 		return d.Decode([]byte{byte(kind)})
 	}
 }
@@ -90,10 +79,6 @@ func (d *Decoder) decodeLargeInsert(n int) error {
 	head[0] = byte(KindInsert)
 	l.read(head[1:])
 
-	if l.err != nil {
-		return nil
-	}
-
 	if ours, err := d.decodeInsertHeader(head); !ours {
 		return err
 	}
@@ -106,7 +91,7 @@ func (d *Decoder) decodeLargeInsert(n int) error {
 		f := field{form: l.byte()}
 		switch f.form {
 		case formNull, formUnsent:
-		case formText, formBinary:
+		case formText:
 			if l.left < 4 {
 				return malformed(KindInsert, n-l.left, cutLength)
 			}
@@ -123,14 +108,7 @@ func (d *Decoder) decodeLargeInsert(n int) error {
 			l.discard(int(size))
 			f.form = formDropped
 		default:
-			if l.err != nil {
-				return nil
-			}
 			return unknownForm(n-l.left-1, f.form)
-		}
-
-		if l.err != nil {
-			return nil
 		}
 		if slot >= 0 {
 			d.row[slot] = f
@@ -166,8 +144,6 @@ func (l *largeReader) open(r io.Reader, n, columns int) {
 	}
 	l.kept = l.kept[:0]
 }
-
-func (l *largeReader) close() { l.r = nil }
 
 // read fills b.
 func (l *largeReader) read(b []byte) {
@@ -209,21 +185,8 @@ func (l *largeReader) keep(n int) []byte {
 	return b
 }
 
-// discard skips n bytes, using the reader's Discard method if it has one.
+// discard skips n bytes.
 func (l *largeReader) discard(n int) {
-	if b, ok := l.r.(interface{ Discard(int) (int, error) }); ok && l.err == nil {
-		if _, err := b.Discard(n); err != nil {
-			if errors.Is(err, io.EOF) {
-				err = io.ErrUnexpectedEOF
-			}
-			l.err = err
-			return
-		}
-
-		l.left -= n
-		return
-	}
-
 	if l.scratch == nil {
 		l.scratch = make([]byte, 4<<10)
 	}

@@ -319,7 +319,7 @@ func (m *messageDecoder) record() []byte {
 	for i, value := range m.fields.values {
 		name := m.row.relation.columns[i].Name
 		slot := m.row.relation.slots[i]
-		if slot >= 0 && m.row.row[slot].form == formBinary { // decoded in place
+		if slot >= 0 && m.row.row[slot].form == formBytes { // decoded in place
 			value = appendHex(nil, m.row.row[slot].data)
 		}
 		if value != nil && m.fields.types[i] == typeBytea {

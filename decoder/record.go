@@ -39,7 +39,7 @@ func (d *Decoder) TextRecord() []byte {
 		text := rest[4 : 4+n]
 		rest = rest[4+n:]
 
-		if d.typeOf(column.TypeOID) == typeBytea && slot >= 0 && d.row[slot].form == formBinary { // already decoded in place, so encode it again
+		if slot >= 0 && d.row[slot].form == formBytes { // already decoded in place, so encode it again
 			text = appendHex(nil, d.row[slot].data)
 		}
 

@@ -40,7 +40,7 @@ func TestRecord(t *testing.T) {
 		t.Errorf("got  %v\nwant %v", got, want)
 	}
 
-	for name, f := range map[string]field{"binary": wire("order"), "no UTF-8": text("\xff")} {
+	for name, f := range map[string]field{"unsent": unsent(), "no UTF-8": text("\xff")} {
 		fields[2] = f
 		if _, _ = d.Decode(encodeInsert(7, fields)); d.TextRecord() != nil {
 			t.Errorf("%s: %s", name, d.TextRecord())

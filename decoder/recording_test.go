@@ -20,7 +20,7 @@ type recording struct {
 
 // base returns the scenario name without its option suffix.
 func (r recording) base() string {
-	return strings.TrimSuffix(strings.TrimSuffix(r.scenario, "_messages"), "_binary")
+	return strings.TrimSuffix(r.scenario, "_messages")
 }
 
 // recordings reads all of testdata, in the order of the file names.

@@ -107,7 +107,7 @@ func TestColumnMappedToSeveralFields(t *testing.T) {
 	if _, err := d.Decode(encodeRelation(1, "public", "outbox", nativeColumns())); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.Decode(encodeInsert(1, nativeBinary())); err != nil {
+	if _, err := d.Decode(encodeInsert(1, nativeText())); err != nil {
 		t.Fatal(err)
 	}
 

@@ -1,8 +1,6 @@
 package decoder
 
 import (
-	"encoding/binary"
-	"math"
 	"testing"
 	"time"
 
@@ -57,23 +55,7 @@ func TestParseTimestamp(t *testing.T) {
 	}
 }
 
-func TestBinaryTimestamp(t *testing.T) {
-	wire := func(us int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(us)) }
-	for us, want := range map[int64]time.Time{
-		0:             time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC),
-		-1:            time.Date(1999, 12, 31, 23, 59, 59, 999999000, time.UTC),
-		1500000:       time.Date(2000, 1, 1, 0, 0, 1, 500000000, time.UTC),
-		math.MaxInt64: {},
-		math.MinInt64: {},
-	} {
-		if got, err := binaryTimestamp(wire(us)); err != nil || !got.Equal(want) {
-			t.Errorf("%d: %s, %v, want %s", us, got, err, want)
-		}
-	}
-}
-
 func TestHasZeroPublishedAt(t *testing.T) {
-	micros := func(n int64) field { return wire(string(binary.BigEndian.AppendUint64(nil, uint64(n)))) }
 	for _, c := range []struct {
 		value field
 		want  bool
@@ -84,10 +66,6 @@ func TestHasZeroPublishedAt(t *testing.T) {
 		{text("-infinity"), true},
 		{text("infinity"), false},
 		{text("1970-01-01 00:00:00+00"), false}, // a discarded row
-		{micros(time.Time{}.UnixMicro() - postgresEpoch*1e6), true},
-		{micros(math.MinInt64), true},
-		{micros(math.MaxInt64), false},
-		{micros(-postgresEpoch * 1e6), false},
 	} {
 		d := New(outbox.Table{Schema: "public", Name: "outbox"}, defaultColumns(), 0)
 		row := nativeText()

@@ -17,14 +17,13 @@ type field struct {
 	data []byte
 }
 
-// The column formats of TupleData. formDropped is not part of the protocol: it marks a value that
-// was discarded from an oversized row, or that cannot be extracted from invalid JSON.
+// The column formats of TupleData. The last two are not part of the protocol.
 const (
 	formNull    = 'n'
 	formUnsent  = 'u' // an unchanged TOAST value
 	formText    = 't'
-	formBinary  = 'b'
-	formDropped = 0
+	formDropped = 0 // discarded from an oversized row, or not extractable from invalid JSON
+	formBytes   = 1 // a bytea that has been decoded in place
 )
 
 // keepLimit is the size of the largest value retained from an oversized row. Ids and types are much
@@ -56,7 +55,7 @@ func (d *Decoder) decodeInsert(msg []byte) error {
 
 		switch f.form {
 		case formNull, formUnsent:
-		case formText, formBinary:
+		case formText:
 			if len(msg)-off < 4 {
 				return malformed(KindInsert, off, cutLength)
 			}
@@ -152,7 +151,7 @@ func (d *Decoder) decodeRow(size int, large bool) error {
 	if d.relation.mapped[colEventID].typ == typeUUID {
 		ev.ID = d.uuid(colEventID)
 	} else {
-		ev.IDText = d.key(colEventID, &d.texts[2])
+		ev.IDText = d.text(colEventID)
 		ev.ID, _ = outbox.ParseEventID(ev.IDText)
 	}
 
@@ -162,7 +161,7 @@ func (d *Decoder) decodeRow(size int, large bool) error {
 
 	ev.Topic = d.text(colTopic) // first, because it decides whether the next three may be NULL
 	ev.AggregateType = d.text(colAggregateType)
-	ev.AggregateID = d.key(colAggregateID, &d.texts[0])
+	ev.AggregateID = d.text(colAggregateID)
 	ev.EventType = d.text(colEventType)
 	ev.PartitionKey = d.partitionKey()
 	ev.CreatedAt = d.timestamp(colCreatedAt)
@@ -195,7 +194,7 @@ func (d *Decoder) extra() []outbox.Value {
 		}
 
 		switch {
-		case f.form != formText && f.form != formBinary:
+		case f.form != formText && f.form != formBytes:
 		case at.path != nil:
 			f, t := d.jsonField(at, f, false)
 			v.Text = f.data
@@ -204,7 +203,7 @@ func (d *Decoder) extra() []outbox.Value {
 				v.Type = pgtype.TextOID
 			}
 		default:
-			v.Text = d.printed(at, f)
+			v.Text = f.printed()
 		}
 
 		d.values = append(d.values, v)
@@ -215,7 +214,8 @@ func (d *Decoder) extra() []outbox.Value {
 // published reports whether the row's status or published_at column shows that it is not pending.
 func (d *Decoder) published() bool {
 	if len(d.relation.pending) == 0 {
-		return d.present(colPublishedAt)
+		_, present := d.value(colPublishedAt)
+		return present
 	}
 
 	for i := range d.relation.pending {
@@ -242,15 +242,8 @@ func (d *Decoder) HasZeroPublishedAt() bool {
 		return false
 	}
 
-	limit := time.Date(2, 1, 1, 0, 0, 0, 0, time.UTC)
-	switch f := d.row[at.slot]; f.form {
-	case formText:
-		return string(f.data) == "-infinity" || bytes.HasPrefix(f.data, []byte("0001-")) || bytes.HasSuffix(f.data, []byte(" BC"))
-	case formBinary:
-		return len(f.data) == 8 && int64(binary.BigEndian.Uint64(f.data)) < (limit.Unix()-postgresEpoch)*1e6
-	}
-
-	return false
+	text := d.row[at.slot].data
+	return string(text) == "-infinity" || bytes.HasPrefix(text, []byte("0001-")) || bytes.HasSuffix(text, []byte(" BC"))
 }
 
 // StoredTimes returns the published_at and created_at of the last insert, and whether it has a published_at. It reads a
@@ -272,15 +265,8 @@ func (d *Decoder) storedTime(r mapping) (time.Time, bool) {
 		zone = nil
 	}
 
-	switch f := d.row[at.slot]; f.form {
-	case formText:
-		t, err := parseTimestamp(f.data, zone)
-		return t, err == nil
-	case formBinary:
-		t, err := binaryTimestamp(f.data)
-		return t, err == nil
-	}
-	return time.Time{}, false
+	t, err := parseTimestamp(d.row[at.slot].data, zone) // fails for NULL
+	return t, err == nil
 }
 
 // rowRef builds Event.Ref: the row's key columns in text format, separated by NUL.
@@ -299,7 +285,7 @@ func (d *Decoder) rowRef() []byte {
 		if i > 0 {
 			d.ref = append(d.ref, 0)
 		}
-		d.ref = append(d.ref, d.printed(at, f)...)
+		d.ref = append(d.ref, f.printed()...)
 	}
 	return d.ref
 }

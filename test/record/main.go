@@ -4,7 +4,7 @@
 //	go run ./test/record -dsn postgres://postgres@localhost:5432/postgres -out decoder/testdata/19
 //
 // It needs a superuser and wal_level=logical, and works in a database of its own that it drops. One
-// file is written per scenario and form (plain, messages 'true', binary 'true'): a gzip of records,
+// file is written per scenario and form (plain, messages 'true'): a gzip of records,
 // each a 4-byte big-endian length and one whole CopyData payload, keepalives included.
 package main
 
@@ -105,7 +105,7 @@ func inspect(ctx context.Context, conn *pgx.Conn) (server, error) {
 		return server{}, fmt.Errorf("read settings: %w", err)
 	}
 	if version < 140000 {
-		return server{}, fmt.Errorf("server version %d: pgoutput knows messages and binary from PostgreSQL 14 on", version)
+		return server{}, fmt.Errorf("server version %d: pgoutput knows messages from PostgreSQL 14 on", version)
 	}
 	if level != "logical" {
 		return server{}, fmt.Errorf("wal_level is %s: set wal_level=logical and restart the server", level)

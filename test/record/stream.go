@@ -23,7 +23,7 @@ const publication = "record"
 type form struct{ suffix, option string }
 
 func forms() []form {
-	return []form{{"", ""}, {"_messages", "messages 'true'"}, {"_binary", "binary 'true'"}}
+	return []form{{"", ""}, {"_messages", "messages 'true'"}}
 }
 
 // recorder records one scenario.
