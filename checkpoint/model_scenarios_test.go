@@ -269,12 +269,10 @@ func (h *scenario) checkCounts(t *rapid.T) {
 	}
 
 	got := h.tracker.Stats()
-	openTransactions := got.openTransactions
-	got.openTransactions = 0
 	if got != want {
 		t.Fatalf("stats %+v, want %+v", got, want)
 	}
-	if err := h.checkTransactions(openTransactions); err != nil {
+	if err := h.checkTransactions(h.tracker.openTransactions()); err != nil {
 		t.Fatal(err)
 	}
 }

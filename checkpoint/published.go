@@ -34,7 +34,7 @@ func (t *Tracker) PublishedPosition() (at outbox.Position, token uint64) {
 func (t *Tracker) MarkPersisted(token uint64) {
 	if token > t.persisted.Load() {
 		t.persisted.Store(token)
-		t.notify()
+		t.Wake()
 	}
 }
 

@@ -37,7 +37,7 @@ func TestNoEarlyAckUnderRace(t *testing.T) {
 		if got, want := tracker.Confirmable(), r.ends[rows]; got != want {
 			t.Errorf("progress: final confirmable %s, want %s", got, want)
 		}
-		if s := tracker.Stats(); s.InFlightRows != 0 || s.InFlightBytes != 0 || s.Unsettled != 0 || s.openTransactions != 0 {
+		if s := tracker.Stats(); s.InFlightRows != 0 || s.InFlightBytes != 0 || s.Unsettled != 0 || tracker.openTransactions() != 0 {
 			t.Errorf("left over: %+v", s)
 		}
 	}

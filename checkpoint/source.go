@@ -20,12 +20,7 @@ func (t *Tracker) Open(xid uint32, final pglogrepl.LSN) error {
 	t.source.first = t.source.next
 	t.source.xid = xid
 	t.source.final = final
-
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
 	t.source.ordinal = 0
-	t.mu.open = true
 	return nil
 }
 
@@ -87,7 +82,7 @@ func (t *Tracker) Add(row Row, size int) (token uint64) {
 // is settled again in case that session did not settle it.
 func (t *Tracker) AddResolved(row Row) (token uint64) {
 	token = t.put(row, 0, stateResolved)
-	t.notify()
+	t.Wake()
 	return token
 }
 
@@ -105,7 +100,7 @@ func (t *Tracker) AddUnlisted(row Row) (token uint64) {
 func (t *Tracker) AddDeadLetter(row Row) (token uint64) {
 	t.deadLetters.Add(1)
 	token = t.put(row, 0, stateDeadLetter)
-	t.notify()
+	t.Wake()
 	return token
 }
 
@@ -120,7 +115,7 @@ func (t *Tracker) MarkDeadLetter(token uint64) {
 	}
 
 	t.inFlight.Add(-(oneRow | size))
-	t.notify()
+	t.Wake()
 }
 
 // Withdraw cancels an added row that was never produced. The row stays pending in the table.
@@ -216,7 +211,6 @@ func (t *Tracker) Close(end pglogrepl.LSN) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	t.mu.open = false
 	q := &t.mu.txns
 	switch {
 	case empty && q.len() > 0:

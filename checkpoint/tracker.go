@@ -101,7 +101,6 @@ type Tracker struct {
 		stored     uint64 // first token after the position stored in the database
 
 		txns        queue
-		open        bool // a transaction is partly received
 		confirmable pglogrepl.LSN
 		listStart   outbox.Position // stream position at which the rows in the ring start
 	}
@@ -194,29 +193,16 @@ func (t *Tracker) cell(token uint64) *cell { return t.ring.cell(token) }
 
 // Stats holds a tracker's counters, for metrics.
 type Stats struct {
-	SettledLSN       pglogrepl.LSN // the value of Confirmable
-	InFlightRows     int           // produced but not acknowledged
-	InFlightBytes    int64
-	Unsettled        int // published or dead-lettered, but not yet marked or deleted
-	openTransactions int // fully or partly received, and not settled
+	SettledLSN    pglogrepl.LSN // the value of Confirmable
+	InFlightRows  int           // produced but not acknowledged
+	InFlightBytes int64
+	Unsettled     int // published or dead-lettered, but not yet marked or deleted
 }
 
 // Stats returns the current counters. They are not read atomically as a group.
 func (t *Tracker) Stats() Stats {
 	rows, size := t.loadInFlight()
-	s := Stats{InFlightRows: rows, InFlightBytes: size, Unsettled: t.Unsettled()}
-
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	t.advanceLocked()
-	s.SettledLSN = t.mu.confirmable
-
-	s.openTransactions = t.mu.txns.len()
-	if t.mu.open {
-		s.openTransactions++
-	}
-	return s
+	return Stats{InFlightRows: rows, InFlightBytes: size, Unsettled: t.Unsettled(), SettledLSN: t.Confirmable()}
 }
 
 // InFlight returns the number of rows that are produced but not acknowledged.
@@ -265,7 +251,7 @@ func (t *Tracker) Done(token uint64) error {
 	}
 
 	t.inFlight.Add(-(oneRow | size))
-	t.notify()
+	t.Wake()
 	return nil
 }
 
@@ -294,11 +280,8 @@ func (t *Tracker) NewWaiter() *Waiter {
 // Arm requests one wake-up.
 func (w *Waiter) Arm() { w.armed.Store(true) }
 
-// Wake wakes all armed waiters, for an event outside the tracker.
-func (t *Tracker) Wake() { t.notify() }
-
-// notify wakes all armed waiters without blocking. A full channel already has a wake-up pending.
-func (t *Tracker) notify() {
+// Wake wakes all armed waiters without blocking. A full channel already has a wake-up pending.
+func (t *Tracker) Wake() {
 	for _, w := range *t.waiters.Load() {
 		if !w.armed.Load() {
 			continue
@@ -316,13 +299,7 @@ func (t *Tracker) notify() {
 // Confirmable returns the highest LSN that may be reported to PostgreSQL as flushed.
 // All transactions up to it are received, resolved and settled. It never decreases, and is always
 // the end of a commit record, the LSN of a keepalive, or Options.Start.
-func (t *Tracker) Confirmable() pglogrepl.LSN {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	t.advanceLocked()
-	return t.mu.confirmable
-}
+func (t *Tracker) Confirmable() pglogrepl.LSN { return t.Watermark().LSN }
 
 // advanceLocked moves the cursors past the rows and transactions that have completed since the last
 // call. Each cursor visits a row once, so the amortised cost is constant.
@@ -400,7 +377,7 @@ func (t *Tracker) Settled(token uint64) error {
 	}
 
 	t.settled.Add(1)
-	t.notify()
+	t.Wake()
 	return nil
 }
 

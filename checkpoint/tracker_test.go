@@ -36,7 +36,7 @@ func TestBoundedMemoryOfEmptyAndForeign(t *testing.T) {
 	if rows, _ := tracker.Available(); rows != 1 {
 		t.Errorf("bounded memory: room for %d rows, want 1", rows)
 	}
-	if n := tracker.Stats().openTransactions; n != 2 {
+	if n := tracker.openTransactions(); n != 2 {
 		t.Errorf("bounded memory: %d transactions are queued, want 2", n)
 	}
 
@@ -151,4 +151,16 @@ func TestNewTrackerHasNothingToPersist(t *testing.T) {
 	if n := tracker.Unpersisted(); n != 1 {
 		t.Errorf("%d unpersisted rows, want 1", n)
 	}
+}
+
+// openTransactions counts those that are fully or partly received, and not settled. The source must not run meanwhile.
+func (t *Tracker) openTransactions() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.advanceLocked()
+	if t.source.open {
+		return t.mu.txns.len() + 1
+	}
+	return t.mu.txns.len()
 }
