@@ -57,6 +57,12 @@ func (c *Config) ServiceOf(database string) string { return cmp.Or(c.Service, ke
 // Validate returns all configuration errors, each starting with the name of its variable. Errors
 // that depend on the database name are reported by New.
 func (c *Config) Validate() []error {
+	_, errs := c.parse()
+	return errs
+}
+
+// parse returns a router that lacks only the defaults which depend on the database name.
+func (c *Config) parse() (*Router, []error) {
 	var errs []error
 	if c.Service != "" {
 		if err := checkService(c.Service); err != nil {
@@ -64,7 +70,7 @@ func (c *Config) Validate() []error {
 		}
 	}
 
-	r := Router{}
+	r := &Router{topics: make(map[topicKey]string)}
 	tmpl, err := r.parseTopic(c)
 	if err != nil {
 		errs = append(errs, err)
@@ -77,8 +83,7 @@ func (c *Config) Validate() []error {
 		}
 	}
 
-	errs = append(errs, r.configure(c)...)
-	return errs
+	return r, append(errs, r.configure(c)...)
 }
 
 // CheckTopicColumn rejects a ROUTER_TOPIC that adds something to the topic column, which OUTBOX_COLUMN_TOPIC names.

@@ -182,27 +182,16 @@ func (v value) bytes() []byte {
 
 // appendDecimal appends a numeric as a VariableScaleDecimal, without trailing fractional zeros.
 func appendDecimal(dst, text []byte) []byte {
-	scale := 0
-	digits := make([]byte, 0, len(text))
-	for i, c := range text {
-		if c == '.' {
-			scale = len(text) - i - 1
-			continue
-		}
-		digits = append(digits, c)
-	}
+	whole, fraction, _ := bytes.Cut(text, []byte("."))
+	fraction = bytes.TrimRight(fraction, "0")
 
-	for ; scale > 0 && digits[len(digits)-1] == '0'; scale-- {
-		digits = digits[:len(digits)-1]
-	}
-
-	n, ok := new(big.Int).SetString(string(digits), 10)
+	n, ok := new(big.Int).SetString(string(whole)+string(fraction), 10)
 	if !ok { // NaN or Infinity
 		return appendQuoted(dst, text)
 	}
 
 	dst = append(dst, `{"scale":`...)
-	dst = strconv.AppendInt(dst, int64(scale), 10)
+	dst = strconv.AppendInt(dst, int64(len(fraction)), 10)
 	dst = append(dst, `,"value":"`...)
 	dst = appendBase64(dst, twosComplement(n))
 	return append(dst, `"}`...)
@@ -219,6 +208,5 @@ func twosComplement(n *big.Int) []byte {
 	}
 
 	size := uint(new(big.Int).Not(n).BitLen()/8 + 1)
-	b := new(big.Int).Add(n, new(big.Int).Lsh(big.NewInt(1), 8*size)).Bytes()
-	return b
+	return new(big.Int).Add(n, new(big.Int).Lsh(big.NewInt(1), 8*size)).Bytes()
 }

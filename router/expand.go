@@ -324,18 +324,14 @@ func (e *expander) find(of int32, from *int32, field int32) int32 {
 	return 0
 }
 
-// appendValue encodes a value by its schema, or with all its fields if schema is 0.
+// appendValue encodes a value by its schema, or with all its fields if schema is 0. If e.plain is set, the schema
+// only omits fields, so it is passed down unchanged and no field is looked up.
 func (e *expander) appendValue(dst []byte, at, schema int32) []byte {
-	if e.plain && schema != 0 {
-		return e.appendPlain(dst, at)
-	}
-
 	n := &e.nodes[at]
 	text := e.Text[n.start:n.end]
 	switch n.kind {
 	case nodeString:
-		dst, e.scratch = appendString(dst, e.scratch, text)
-		return dst
+		return e.appendString(dst, text)
 	case nodeDouble:
 		if f, err := strconv.ParseFloat(string(text), 64); err == nil && schema != 0 {
 			return appendDouble(dst, f, 64)
@@ -345,7 +341,11 @@ func (e *expander) appendValue(dst []byte, at, schema int32) []byte {
 			return append(dst, '0')
 		}
 	case nodeArray:
-		element := e.shapes[schema].child
+		element := schema
+		if !e.plain {
+			element = e.shapes[schema].child
+		}
+
 		dst = append(dst, '[')
 		for child := n.child; child != 0; child = e.nodes[child].next {
 			if child != n.child {
@@ -356,8 +356,8 @@ func (e *expander) appendValue(dst []byte, at, schema int32) []byte {
 		return append(dst, ']')
 	case nodeObject:
 		dst = append(dst, '{')
-		if schema == 0 {
-			dst = e.appendFields(dst, n.child)
+		if schema == 0 || e.plain {
+			dst = e.appendFields(dst, n.child, schema)
 		} else {
 			dst = e.appendBySchema(dst, at, schema)
 		}
@@ -367,10 +367,18 @@ func (e *expander) appendValue(dst []byte, at, schema int32) []byte {
 	return append(dst, text...)
 }
 
-func (e *expander) appendFields(dst []byte, first int32) []byte {
+// appendFields appends an object's fields in their own order. With a schema, it omits those that have none.
+func (e *expander) appendFields(dst []byte, first, schema int32) []byte {
+	start := len(dst)
 	for child := first; child != 0; child = e.nodes[child].next {
-		dst = e.appendName(dst, e.nodes[child].name, child == first)
-		dst = e.appendValue(dst, child, 0)
+		n := &e.nodes[child]
+		keptNull := n.kind == nodeNull && e.nulls
+		if schema != 0 && e.isBlank(child) && !keptNull {
+			continue
+		}
+
+		dst = e.appendName(dst, n.name, len(dst) == start)
+		dst = e.appendValue(dst, child, schema)
 	}
 	return dst
 }
@@ -393,6 +401,5 @@ func (e *expander) appendName(dst []byte, name span, first bool) []byte {
 	if !first {
 		dst = append(dst, ',')
 	}
-	dst, e.scratch = appendString(dst, e.scratch, e.of(name))
-	return append(dst, ':')
+	return append(e.appendString(dst, e.of(name)), ':')
 }

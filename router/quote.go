@@ -9,8 +9,6 @@ import (
 	"strconv"
 	"unicode/utf16"
 	"unicode/utf8"
-
-	"walrelay/internal/textscan"
 )
 
 // appendQuoted appends text as a JSON string the way Kafka Connect does. Characters above U+FFFF
@@ -93,16 +91,6 @@ func appendEscaped(dst []byte, r rune) []byte {
 func appendUnit(dst []byte, r rune) []byte {
 	const digits = "0123456789ABCDEF"
 	return append(dst, '\\', 'u', digits[r>>12&15], digits[r>>8&15], digits[r>>4&15], digits[r&15])
-}
-
-// appendString re-encodes a quoted JSON string like appendQuoted. It returns scratch for reuse.
-func appendString(dst, scratch, text []byte) (result, used []byte) {
-	if !slices.ContainsFunc(text, func(c byte) bool { return c == '\\' || c >= 0xF0 }) {
-		return append(dst, text...), scratch
-	}
-	o := textscan.Reader{Text: text}
-	scratch, _ = o.AppendString(scratch[:0]) // validated during parsing
-	return appendQuoted(dst, scratch), scratch
 }
 
 func appendBase64(dst, b []byte) []byte {

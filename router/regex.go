@@ -12,19 +12,25 @@ import (
 func (r *Router) parseTopic(c *Config) (template, error) {
 	var groups []string
 	if c.TopicRegex != "" {
-		// Compile it unwrapped first, so that a stray parenthesis cannot close the anchoring group.
-		if _, err := regexp.Compile(c.TopicRegex); err != nil {
-			return nil, fmt.Errorf("ROUTER_TOPIC_REGEX: %w", err)
-		}
-
 		var err error
-		r.regex, err = regexp.Compile(`\A(?:` + c.TopicRegex + `)\z`)
+		_, r.regex, err = compileRegex(c.TopicRegex)
 		if err != nil {
 			return nil, fmt.Errorf("ROUTER_TOPIC_REGEX: %w", err)
 		}
 		groups = r.regex.SubexpNames()
 	}
 	return parseTemplate(c.topic(), &r.columns, groups)
+}
+
+// compileRegex returns an expression as it is written, and anchored to the whole text.
+func compileRegex(expression string) (written, whole *regexp.Regexp, err error) {
+	written, err = regexp.Compile(expression) // first, so that a stray parenthesis cannot close the anchoring group
+	if err != nil {
+		return nil, nil, err
+	}
+
+	whole, err = regexp.Compile(`\A(?:` + expression + `)\z`)
+	return written, whole, err
 }
 
 // renderMatch renders the topic with the capture groups of ROUTER_TOPIC_REGEX. An aggregate type

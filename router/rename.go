@@ -21,20 +21,12 @@ func parseRenames(s string) (rules []rename, errs []error) {
 			continue
 		}
 
-		rule := rename{replacement: replacement}
-		var err error
-		rule.first, err = regexp.Compile(expression)
+		first, whole, err := compileRegex(expression)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("ROUTER_TOPIC_RENAME: %w", err))
 			continue
 		}
-
-		rule.whole, err = regexp.Compile(`\A(?:` + expression + `)\z`)
-		if err != nil {
-			errs = append(errs, fmt.Errorf("ROUTER_TOPIC_RENAME: %w", err))
-			continue
-		}
-		rules = append(rules, rule)
+		rules = append(rules, rename{whole: whole, first: first, replacement: replacement})
 	}
 	return rules, errs
 }

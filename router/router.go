@@ -61,26 +61,15 @@ func (k *topicKey) length() int { return len(k.aggregate) + len(k.event) + len(k
 // New returns a Router, or the joined errors of cfg.Validate. The database name is the default for
 // ROUTER_SERVICE.
 func New(cfg Config, database string) (*Router, error) {
-	if errs := cfg.Validate(); len(errs) > 0 {
+	r, errs := cfg.parse()
+	if len(errs) > 0 {
 		return nil, errors.Join(errs...)
 	}
 
-	r := &Router{topics: make(map[topicKey]string)}
-	tmpl, err := r.parseTopic(&cfg)
-	if err != nil {
-		return nil, err
-	}
-
 	service := cfg.ServiceOf(database)
-	if err := tmpl.setService(service); err != nil {
-		if cfg.Service == "" {
-			err = fmt.Errorf("ROUTER_SERVICE is empty, and the name of database %q cannot be used instead: %w", database, err)
-		}
-		return nil, err
+	if err := r.template.setService(service); err != nil { // parse has accepted ROUTER_SERVICE if it is set
+		return nil, fmt.Errorf("ROUTER_SERVICE is empty, and the name of database %q cannot be used instead: %w", database, err)
 	}
-
-	r.template = tmpl
-	r.configure(&cfg) // cannot fail after Validate
 	if r.cloudEvents != nil && cfg.Source == "" {
 		r.cloudEvents.source = escapeURI("/" + service)
 	}

@@ -21,7 +21,7 @@ func (e *expander) appendSchema(dst []byte, schema int32, from int) []byte {
 			e.path = e.path[:end]
 
 			dst = append(dst, `,"field":`...)
-			dst, e.scratch = appendString(dst, e.scratch, e.of(name))
+			dst = e.appendString(dst, e.of(name))
 			dst = append(dst, '}')
 		}
 

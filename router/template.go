@@ -1,7 +1,6 @@
 package router
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -38,10 +37,6 @@ type part struct {
 // parseTemplate parses and validates ROUTER_TOPIC and registers its columns. groups are the
 // SubexpNames of ROUTER_TOPIC_REGEX.
 func parseTemplate(s string, cols *columns, groups []string) (template, error) {
-	if s == "" {
-		return nil, errors.New("ROUTER_TOPIC is empty: use for example {service}.{aggregate}.{event}")
-	}
-
 	t, err := parseParts(s, "ROUTER_TOPIC", func(inside string) (part, error) {
 		p := part{name: placeholder(inside)}
 		if slices.Contains(builtInPlaceholders, p.name) {
