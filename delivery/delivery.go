@@ -100,13 +100,8 @@ type Publisher interface {
 	FreeBytes() int64
 	// Revalidate keeps cached schemas and topic limits from rejecting events until they are reloaded.
 	Revalidate()
-	queue
-}
-
-// queue holds the events of missing or unauthorised topics while other topics continue. They count
-// as in flight for up to KAFKA_UNKNOWN_TOPIC_WAIT, unless they are recalled.
-type queue interface {
-	// Waiting returns the number of queued events by topic, or nil if there are none.
+	// Waiting returns the number of events by topic that are queued for a missing or unauthorised topic, or nil if there are
+	// none. Other topics continue meanwhile. Such events count as in flight for up to KAFKA_UNKNOWN_TOPIC_WAIT.
 	Waiting() map[string]int
 	// DiscardQueued removes the queued events and returns their number. They were never sent, and their
 	// Ackers are not called.

@@ -125,10 +125,3 @@ func (e *UnsendableError) Unwrap() error { return e.Err }
 
 // DeadLetter returns the error code. The topic is unknown.
 func (e *UnsendableError) DeadLetter() (topic, code string) { return "", "unprintable" }
-
-// IsAbandoned reports whether a record failed because the producer stopped waiting for its
-// partition.
-func IsAbandoned(err error) bool {
-	var abandoned interface{ Abandoned() }
-	return errors.As(err, &abandoned)
-}

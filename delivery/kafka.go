@@ -15,9 +15,9 @@ import (
 
 // Kafka routes events and produces them to Kafka. All sessions of a relay share it.
 type Kafka struct {
+	Records
 	router  *router.Router
 	sink    *sink.Producer
-	records Records
 	program table.Program
 	trace   Trace     // may be nil
 	polled  PolledLog // may be nil
@@ -34,7 +34,7 @@ type PolledLog interface {
 
 // NewKafka returns the Publisher of a relay. trace may be nil.
 func NewKafka(routes *router.Router, producer *sink.Producer, records Records, program table.Program, trace Trace) *Kafka {
-	return &Kafka{router: routes, sink: producer, records: records, program: program, trace: trace}
+	return &Kafka{Records: records, router: routes, sink: producer, program: program, trace: trace}
 }
 
 // ReportPolledTo must be called before the first session, if the relay can stream.
@@ -82,7 +82,7 @@ func (p *Kafka) Publish(ev *outbox.Event, token uint64, to Acker) error {
 		to = p.polled.Track(ev, to)
 	}
 
-	e := p.records.Acquire()
+	e := p.Acquire()
 	if err := p.produce(ev, e, token, to); err != nil {
 		p.sink.Release(e)
 		return err
@@ -130,13 +130,5 @@ type ResumeError struct{ error }
 func (e ResumeError) Unwrap() error { return e.error }
 
 func (p *Kafka) Flush() { p.sink.SendNow() }
-
-func (p *Kafka) Wake() <-chan struct{} { return p.records.Wake() }
-
-func (p *Kafka) FreeBytes() int64 { return p.records.FreeBytes() }
-
-func (p *Kafka) Waiting() map[string]int { return p.records.Waiting() }
-
-func (p *Kafka) DiscardQueued() int { return p.records.DiscardQueued() }
 
 func (p *Kafka) Revalidate() { p.sink.Revalidate() }

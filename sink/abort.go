@@ -15,7 +15,7 @@ import (
 // txs.open so that they fail too, and returns the first error since Resume for all their Ackers.
 func (txs *transactions) abort(ctx context.Context, err error) error {
 	// Aborted records use up the quota too, so a transaction of this size might never commit.
-	if errors.Is(err, errOverQuota) && txs.failure() == nil {
+	if errors.Is(err, ErrOverQuota) && txs.failure() == nil {
 		txs.pacing.timedOut()
 	}
 

@@ -46,7 +46,7 @@ func (p *Producer) writeBarrier(ctx context.Context, client *kgo.Client) (checkp
 
 		err = p.checkQuota(err)
 		p.failures.recordError(CheckpointTopic, err)
-		if errors.Is(err, errOverQuota) {
+		if errors.Is(err, ErrOverQuota) {
 			return log, err
 		}
 		return log, fmt.Errorf("write a tombstone to confirm its leader: %v: %s", err, p.barrierHint(err)) // not %w, because no event is at fault

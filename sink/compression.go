@@ -46,7 +46,7 @@ func (c Config) codec() (kgo.CompressionCodec, error) {
 func (c Config) compression() (kgo.Opt, error) {
 	codec, err := c.codec()
 	if err != nil {
-		return kgo.ProducerBatchCompression(codec, kgo.NoCompression()), err
+		return nil, err
 	}
 	if c.Compression != "auto" || c.codecName() != "gzip" {
 		return kgo.ProducerBatchCompression(codec, kgo.NoCompression()), nil

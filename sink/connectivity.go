@@ -1,12 +1,14 @@
 package sink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -76,31 +78,20 @@ func (c *connectivity) connected() bool {
 	return c.mu.state == reachable
 }
 
-// lastError returns nil while Kafka is reachable.
-func (c *connectivity) lastError() error {
+// Reachable returns nil if Kafka is reachable, and otherwise the cause and a suggested fix. Closing idle connections
+// does not change the result.
+func (p *Producer) Reachable() error {
+	c := p.connectivity
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	switch c.mu.state {
-	case reachable:
+	if c.mu.state == reachable {
 		return nil
-	case unreachable:
-		return c.mu.err
 	}
-	return errors.New("no broker has responded yet")
-}
 
-// hint suggests a fix while Kafka is unreachable.
-func (c *connectivity) hint() string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	if c.mu.state == unreachable {
-		if hint := c.hintLocked(c.mu.err); hint != "" {
-			return hint
-		}
-	}
-	return "check KAFKA_BROKERS and that the brokers are running"
+	cause := cmp.Or(c.mu.err, errors.New("no broker has responded yet"))
+	hint := cmp.Or(c.hintLocked(c.mu.err), "check KAFKA_BROKERS and that the brokers are running")
+	return fmt.Errorf("kafka at %s cannot be reached: %w: %s", strings.Join(c.cfg.Brokers, ","), cause, hint)
 }
 
 func (c *connectivity) hintLocked(err error) string {

@@ -24,14 +24,10 @@ type Entry struct {
 	kafka   kgo.Record
 	promise func(*kgo.Record, error)
 
-	lane       *Lane // nil unless the producer is shared
-	acker      Acker
-	token      uint64
-	topic      *topic // cached across reuse: the next record usually has the same topic
-	producedAt time.Time
-	slot       uint8 // the ageTracker slot that counts this record
-	size       int   // result of batchSize
-	trial      bool  // sent alone, to test whether a topic that denied writes accepts them now
+	receipt // its topic stays set in the pool, because the next record usually has the same
+
+	size  int  // result of batchSize
+	trial bool // sent alone, to test whether a topic that denied writes accepts them now
 
 	generation *generation // shared with the topic's other records, which fail together with this one
 	number     int64       // in the generation, from 1; 0 for a trial
@@ -120,7 +116,7 @@ func (p *Producer) recordSuccess(t *topic, took time.Duration) {
 // report releases the entry and calls its Acker.
 func (e *Entry) report(err error) {
 	p := e.p
-	r := e.receipt()
+	r := e.receipt
 	p.pool.put(e)
 	p.report(r, err)
 }
@@ -145,14 +141,12 @@ func (p *Producer) report(r receipt, err error) {
 	p.removeOutstanding()
 }
 
-func (e *Entry) resetKafkaRecord() { e.kafka = kgo.Record{} }
-
 // fill sets the kgo record from e.Record without copying any bytes.
 func (e *Entry) fill(now time.Time) {
 	// The pointer conversion compiles only while both header types have the same layout.
 	headers := unsafe.Slice((*kgo.RecordHeader)(unsafe.SliceData(e.Record.Headers)), len(e.Record.Headers))
 
-	// resetKafkaRecord has zeroed the other fields.
+	// pool.put or endTrial has zeroed the other fields.
 	r := &e.kafka
 	r.Topic = e.Record.Topic
 	r.Key = e.Record.Key

@@ -23,17 +23,9 @@ const (
 	eventHubsQuotaHint = "add throughput units or processing units to the namespace, or raise the limit of the relay's application group"
 )
 
-// quotaError does not wrap kerr.PolicyViolation, which has class Row.
-type quotaError struct{}
-
-var errOverQuota error = quotaError{}
-
-func (quotaError) Error() string {
-	return "a quota of Azure Event Hubs is exceeded (POLICY_VIOLATION): " + eventHubsQuotaHint
-}
-
-// OverQuota marks the error for Ackers: no later record of the partition was acknowledged.
-func (quotaError) OverQuota() {}
+// ErrOverQuota fails a record, after which no later record of its partition was acknowledged. It does not wrap
+// kerr.PolicyViolation, which has class Row.
+var ErrOverQuota = errors.New("a quota of Azure Event Hubs is exceeded (POLICY_VIOLATION): " + eventHubsQuotaHint)
 
 // isEventHubs recognizes Azure Event Hubs by its host names or its fixed user name.
 func (c Config) isEventHubs() bool {
@@ -49,7 +41,7 @@ func (c Config) eventHubsOptions() []kgo.Opt {
 	return []kgo.Opt{kgo.ProduceRequestTimeout(eventHubsProduceTimeout)}
 }
 
-// checkQuota reports throttling and returns errOverQuota if that is what the error of a produce request means.
+// checkQuota reports throttling and returns ErrOverQuota if that is what the error of a produce request means.
 // Otherwise it returns err.
 func (p *Producer) checkQuota(err error) error {
 	if !errors.Is(err, kerr.PolicyViolation) || !p.cfg.isEventHubs() {
@@ -57,5 +49,5 @@ func (p *Producer) checkQuota(err error) error {
 	}
 
 	p.throttle.report(0, "reason", kerr.PolicyViolation.Message)
-	return errOverQuota
+	return ErrOverQuota
 }

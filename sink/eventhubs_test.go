@@ -82,7 +82,7 @@ func TestBacklogDrainsInOrderUnderAnEventHubsQuota(t *testing.T) {
 			time.Sleep(time.Second)
 			err := to.Failure()
 			failed = err != nil
-			if failed && (Classify(err) != Session || !errors.As(err, new(interface{ OverQuota() }))) {
+			if failed && (Classify(err) != Session || !errors.Is(err, ErrOverQuota)) {
 				t.Fatalf("a record failed with class %v: %v", Classify(err), err)
 			}
 		}

@@ -109,7 +109,7 @@ func (s *failureStats) recordError(topic string, err error) {
 	reason := "other"
 	if kafka, ok := errors.AsType[*kerr.Error](err); ok {
 		reason = kafka.Message
-	} else if errors.Is(err, errOverQuota) {
+	} else if errors.Is(err, ErrOverQuota) {
 		reason = kerr.PolicyViolation.Message
 	} else if _, ok := errors.AsType[net.Error](err); ok {
 		reason = Unreachable

@@ -186,7 +186,7 @@ func (l *Lane) explain(t *topic, err error) error {
 		own := l.topics[t.name]
 		own.rejectedAt = time.Now()
 		if own.mixed || own.joins != t.use.joins {
-			return abandonedError{fmt.Errorf("kafka rejected a batch with the records of several tables: %v", err)}
+			return fmt.Errorf("%w: kafka rejected a batch with the records of several tables: %v", ErrAbandoned, err)
 		}
 	}
 	return err

@@ -174,7 +174,7 @@ func TestOfflinePartitionDoesNotBlockTheReplacementOfASharedClient(t *testing.T)
 	stuck.send("offline")
 	k.setLimit(t, "changed", 5000)
 	s.topics.requestLookup(s.topics.get("changed"))
-	if err := stuck.result(); !errors.As(err, new(abandonedError)) {
+	if err := stuck.result(); !errors.Is(err, ErrAbandoned) {
 		t.Fatalf("got %v, want an abandoned record", err)
 	}
 	other.publish("changed")
@@ -243,7 +243,7 @@ func TestOverdueRequestPostponesAbandoning(t *testing.T) {
 	}
 
 	delayed.Abandon()
-	if err := delayed.result(); !errors.As(err, new(abandonedError)) {
+	if err := delayed.result(); !errors.Is(err, ErrAbandoned) {
 		t.Fatalf("got %v, want an abandoned record", err)
 	}
 }

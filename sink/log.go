@@ -28,10 +28,6 @@ const (
 	maxLoggedMessages = 64
 )
 
-func newClientLog(log *slog.Logger, stats *failureStats, observe func(string, []any)) *clientLog {
-	return &clientLog{log: log, failures: stats, observe: observe}
-}
-
 // Level implements kgo.Logger. Debug entries are requested only while records are delayed. They are
 // parsed by failureStats and never logged.
 func (l *clientLog) Level() kgo.LogLevel {

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/internal/timing"
+	"walrelay/sink/kafkameta"
 )
 
 const monitorInterval = 5 * time.Second
@@ -39,7 +40,7 @@ func (p *Producer) checkPartitionCounts(ctx context.Context) {
 	}
 
 	for names := range slices.Chunk(used, maxTopicsPerRequest) {
-		resp, err := p.fetchMetadata(ctx, names)
+		resp, err := p.requestMetadata(ctx, kafkameta.Request(names...))
 		if err != nil {
 			return
 		}

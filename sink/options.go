@@ -80,7 +80,7 @@ func (t teeLog) Log(level kgo.LogLevel, msg string, keyvals ...any) {
 
 // guardOptions returns the options on which the order of records and the flusher depend. They follow the caller's.
 func (p *Producer) guardOptions() []kgo.Opt {
-	var log kgo.Logger = newClientLog(p.log, p.failures, p.observeClientLog())
+	var log kgo.Logger = &clientLog{log: p.log, failures: p.failures, observe: p.observeClientLog()}
 	if p.caller.logger != nil {
 		log = teeLog{log, p.caller.logger}
 	}

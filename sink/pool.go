@@ -3,6 +3,8 @@ package sink
 import (
 	"sync"
 	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // pool holds idle entries, and accounts for the memory of those in flight. A sync.Pool would mostly
@@ -76,7 +78,7 @@ func (pl *pool) put(e *Entry) {
 	used := pl.used.Add(-e.charged)
 	needed := int64(max(e.size, len(e.payload), len(e.Record.Value)))
 	e.Record.Reset() // drops oversized buffers
-	e.resetKafkaRecord()
+	e.kafka = kgo.Record{}
 	e.lane = nil
 	e.acker = nil
 	e.payload = nil

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // A queue buffers the records of a topic that is unavailable or not yet looked up, so that other
@@ -274,7 +275,7 @@ func (q *queue) endTrial(e *Entry, err error) (requeued bool) {
 	q.trying.Store(false)
 
 	if requeued {
-		e.resetKafkaRecord()
+		e.kafka = kgo.Record{}
 		e.unprepare()
 		q.entries = slices.Insert(q.entries, 0, e)
 		p.waiting.Add(1)

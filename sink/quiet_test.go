@@ -142,7 +142,7 @@ func TestUncountedRecordsOvertakeNone(t *testing.T) {
 	began := time.Now()
 	admit := func(after time.Duration, want bool) *Entry {
 		t.Helper()
-		e := &Entry{producedAt: began.Add(after)}
+		e := &Entry{receipt: receipt{producedAt: began.Add(after)}}
 		if got := q.admit(e); got != want {
 			t.Fatalf("after %v: admitted %v, want %v", after, got, want)
 		}

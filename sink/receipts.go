@@ -5,16 +5,12 @@ import "time"
 // A receipt is what a transaction keeps of a record, to report its result after the commit. The
 // entry is reused as soon as the broker has the record, so a transaction can exceed the buffer.
 type receipt struct {
-	lane       *Lane
+	lane       *Lane // nil unless the producer is shared
 	acker      Acker
 	token      uint64
 	topic      *topic
 	producedAt time.Time
-	slot       uint8
-}
-
-func (e *Entry) receipt() receipt {
-	return receipt{e.lane, e.acker, e.token, e.topic, e.producedAt, e.slot}
+	slot       uint8 // the ageTracker slot that counts this record
 }
 
 // A failedRecord has an error of its own, as opposed to that of its transaction.

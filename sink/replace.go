@@ -146,20 +146,12 @@ func (p *Producer) abandonOverdue(ctx context.Context, reason string) error {
 	return p.replaceClient(ctx, reason)
 }
 
-// abandonedError is the failure of a record that the producer stopped waiting for.
-type abandonedError struct{ error }
-
-func (e abandonedError) Error() string {
-	return "stopped waiting for an acknowledgement: " + e.error.Error()
-}
-func (e abandonedError) Unwrap() error { return e.error }
-
-// Abandoned marks the error for Ackers: no later record of the partition was acknowledged.
-func (abandonedError) Abandoned() {}
+// ErrAbandoned fails a record that the producer has stopped waiting for. No later record of its partition was acknowledged.
+var ErrAbandoned = errors.New("stopped waiting for an acknowledgement")
 
 func (p *Producer) wrapAbandoned(err error) error {
 	if p.replacement.abandoning.Load() && errors.Is(err, kgo.ErrClientClosed) {
-		return abandonedError{err}
+		return fmt.Errorf("%w: %w", ErrAbandoned, err)
 	}
 	return err
 }

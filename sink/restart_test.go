@@ -33,7 +33,7 @@ func TestBrokerIsStoppedAndStarted(t *testing.T) {
 	k.fake.Close() // some records are still in flight
 	send(stop, perKey)
 	p.log.await(t, "kafka unreachable")
-	if p.connected() {
+	if p.connectivity.connected() {
 		t.Error("connected")
 	}
 

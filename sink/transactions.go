@@ -225,7 +225,9 @@ func (txs *transactions) fillAndCommit(ctx context.Context) error {
 	if err := txs.fill(ctx); err != nil {
 		return err
 	}
-	return txs.commit(ctx)
+	last := txs.open[len(txs.open)-1]
+	last.acker.(checkpointSaver).Save(last.token, txs.reset())
+	return txs.commitCheckpoint(ctx)
 }
 
 // finish aborts the transaction if err is set, and calls its Ackers.
@@ -319,7 +321,7 @@ func (txs *transactions) take(limit int) (commitNow bool, err error) {
 	n := 0
 	for ; n < len(txs.mu.queue) && txs.size < limit; n++ {
 		txs.size += txs.mu.queue[n].size
-		txs.open = append(txs.open, txs.mu.queue[n].receipt())
+		txs.open = append(txs.open, txs.mu.queue[n].receipt)
 	}
 
 	txs.unsent = append(txs.unsent, txs.mu.queue[:n]...)
@@ -355,18 +357,12 @@ func (txs *transactions) onResult(err error) {
 	}
 }
 
-// commit writes the checkpoint and commits the transaction.
-func (txs *transactions) commit(ctx context.Context) error {
-	last := txs.open[len(txs.open)-1]
-	last.acker.(checkpointSaver).Save(last.token, txs.reset())
-	return txs.commitCheckpoint(ctx)
-}
-
 func (txs *transactions) reset() *checkpoint.Record {
 	txs.saved = checkpoint.Record{Unsettled: txs.saved.Unsettled[:0], Ahead: txs.saved.Ahead[:0]}
 	return &txs.saved
 }
 
+// commitCheckpoint writes the checkpoint and commits the transaction.
 func (txs *transactions) commitCheckpoint(ctx context.Context) error {
 	client := txs.p.client.Load()
 	txs.encoded = txs.saved.Append(txs.encoded[:0])
@@ -374,7 +370,7 @@ func (txs *transactions) commitCheckpoint(ctx context.Context) error {
 	record := &kgo.Record{Topic: CheckpointTopic, Key: []byte(txs.id()), Value: txs.encoded}
 	txs.produce(client, record, func(_ *kgo.Record, err error) {
 		err = txs.p.checkQuota(err)
-		if err != nil && !isFenced(err) && !errors.Is(err, errOverQuota) {
+		if err != nil && !isFenced(err) && !errors.Is(err, ErrOverQuota) {
 			// Use %v, not %w: a wrapped Kafka error could be classified as the fault of an event,
 			// which would then be dead-lettered.
 			err = fmt.Errorf("write the checkpoint to topic %s: %v: check that the relay's user has Write on it, and that it accepts %d bytes",

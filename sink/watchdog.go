@@ -48,7 +48,7 @@ func (p *Producer) watchdog(ctx context.Context) error {
 			p.throttle.tick(now)
 
 			quiet := min(now.Sub(time.Unix(0, p.connectivity.lastProduce.Load())), now.Sub(p.throttle.delayEnd()))
-			if idle.stalled(oldest, quiet, p.connected()) {
+			if idle.stalled(oldest, quiet, p.connectivity.connected()) {
 				p.log.Warn("the kafka client is stalled although brokers are reachable: replacing it", "outstanding", p.outstanding.Load())
 				p.mode.restartStalled()
 			}
@@ -57,7 +57,7 @@ func (p *Producer) watchdog(ctx context.Context) error {
 			case silent && silentSince.IsZero():
 				silentSince = now.Add(-oldest)
 				p.log.Warn("kafka is not acknowledging records", "outstanding", p.Outstanding(),
-					"oldest", oldest.Round(time.Second), "connected", p.connected())
+					"oldest", oldest.Round(time.Second), "connected", p.connectivity.connected())
 			case !silent && !silentSince.IsZero():
 				p.log.Info("kafka acknowledges again", "after", now.Sub(silentSince).Round(time.Second))
 				silentSince = time.Time{}

@@ -87,7 +87,7 @@ func TestMissingAcksAreLoggedOnce(t *testing.T) {
 // Only kgo's errors are logged as warnings, and they are rate-limited.
 func TestClientLog(t *testing.T) {
 	out := &logBuffer{}
-	l := newClientLog(slog.New(slog.NewTextHandler(out, nil)), newFailureStats(nil), func(string, []any) {})
+	l := &clientLog{log: slog.New(slog.NewTextHandler(out, nil)), failures: newFailureStats(nil), observe: func(string, []any) {}}
 	if l.Level() != kgo.LogLevelInfo { // the level at which kgo reports a failed batch
 		t.Errorf("level %v", l.Level())
 	}
@@ -103,7 +103,7 @@ func TestClientLog(t *testing.T) {
 		t.Error("warnings are not limited to one a minute")
 	}
 
-	debug := newClientLog(slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})), newFailureStats(nil), func(string, []any) {})
+	debug := &clientLog{log: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})), failures: newFailureStats(nil)}
 	if debug.Level() != kgo.LogLevelInfo {
 		t.Errorf("level %v", debug.Level())
 	}

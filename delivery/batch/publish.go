@@ -14,6 +14,7 @@ import (
 	"walrelay/postgres/settle"
 	"walrelay/postgres/statement"
 	"walrelay/postgres/table"
+	"walrelay/sink"
 )
 
 // Table is what the batch readers and publishers of one outbox share. It outlives them.
@@ -147,7 +148,9 @@ func (p *Publisher) produce(stopCtx, abortCtx context.Context, b *Batch) error {
 	}
 	if w.Failed() {
 		err = w.Failure()
-		if !delivery.IsAbandoned(err) && !isOverQuota(err) {
+		// After these two errors, no later record of the partition was acknowledged, so those of other partitions can be
+		// settled. Sending them again would use up a quota.
+		if !errors.Is(err, sink.ErrAbandoned) && !errors.Is(err, sink.ErrOverQuota) {
 			return err
 		}
 	}
@@ -158,13 +161,6 @@ func (p *Publisher) produce(stopCtx, abortCtx context.Context, b *Batch) error {
 	}
 	b.Stuck = b.deferred && len(w.Tracker.Pending(nil, 1)) == 0
 	return err
-}
-
-// isOverQuota reports whether Kafka has rejected a record to enforce a quota. No later record of its partition was
-// acknowledged, so those of other partitions can be settled. Sending them again would use up the quota.
-func isOverQuota(err error) bool {
-	var rejected interface{ OverQuota() }
-	return errors.As(err, &rejected)
 }
 
 // waitOrDefer returns the Window.Wait of a batch.

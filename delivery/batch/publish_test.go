@@ -6,11 +6,8 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/sink"
 )
-
-type quotaError struct{ error }
-
-func (quotaError) OverQuota() {}
 
 // idlePublisher has answered for every record.
 type idlePublisher struct{ delivery.Publisher }
@@ -21,7 +18,7 @@ func (idlePublisher) DiscardQueued() int      { return 0 }
 // Under a lasting quota, every batch has a failure. Sending its acknowledged rows again would use up that quota.
 func TestRowsAfterAQuotaFailureAreSettled(t *testing.T) {
 	failure := errors.New("failed")
-	for cause, want := range map[error]int{failure: 1, quotaError{failure}: 2} {
+	for cause, want := range map[error]int{failure: 1, sink.ErrOverQuota: 2, sink.ErrAbandoned: 2} {
 		b := openResendingBatch(t, 3)
 		b.rows = nil // they are produced here
 		w := b.Window
@@ -37,7 +34,7 @@ func TestRowsAfterAQuotaFailureAreSettled(t *testing.T) {
 			t.Errorf("the batch ended with %v", err)
 		}
 		if rows := w.Tracker.Pending(nil, 3); len(rows) != want {
-			t.Errorf("after a %T, the rows to settle are %v, want %d", cause, rows, want)
+			t.Errorf("after %q, the rows to settle are %v, want %d", cause, rows, want)
 		}
 	}
 }
