@@ -33,6 +33,8 @@ const (
 type Memory struct {
 	mu   sync.Mutex // also orders the decisions of a SettingsGate
 	seen state.Seen
+
+	admitted atomic.Bool // the last decision was made under the advisory lock
 }
 
 // SettingsGate keeps a relay from publishing while state.Table.Decide reports a difference. A session asks it under the advisory
@@ -85,10 +87,11 @@ func acceptCommand(o *table.Outbox) string {
 // Waiting returns why the relay waits, or nil.
 func (g *SettingsGate) Waiting() *WaitError { return g.waiting.Load() }
 
-// Outdated reports whether the relay has learned another cluster id since the last decision.
+// Outdated reports whether a standby must decide again: it has learned another cluster id, or it was the leader, and may
+// have lost the lock by stepping down for walrelay accept.
 func (g *SettingsGate) Outdated() bool {
 	checked := g.checked.Load()
-	return checked != nil && *checked != g.Relay.Cluster()
+	return g.Memory.admitted.Load() || checked != nil && *checked != g.Relay.Cluster()
 }
 
 // admit decides for a session that holds the advisory lock.
@@ -101,6 +104,7 @@ func (g *SettingsGate) admit(ctx context.Context, conn *pgx.Conn, last state.Rec
 
 	g.Memory.mu.Lock()
 	defer g.Memory.mu.Unlock()
+	g.Memory.admitted.Store(true)
 	return g.decideLocked(last, info, g.facts, false)
 }
 
@@ -138,6 +142,8 @@ func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info ta
 	if !g.Relay.IsStandby() { // a session has decided meanwhile, and the leader may be this relay
 		return nil
 	}
+
+	g.Memory.admitted.Store(false)
 	return g.decideLocked(last, info, facts, led)
 }
 

@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -44,14 +45,16 @@ func (in *installation) expectWait(difference string) (b *fixture.Binary, fix st
 	return b, findings[i].Fix[0].Text
 }
 
+var kindsOfRelay = map[string]string{
+	"streaming": "",
+	"shards":    shards,
+	"pipelines": "RELAY_MODE=polling RELAY_PIPELINES=shop",
+	"tenants":   "RELAY_MODE=polling OUTBOX_TABLES=public.outbox REPLICATION_SLOT= REPLICATION_PUBLICATION=",
+}
+
 func TestLostVariableWaitsForAccept(t *testing.T) {
 	t.Parallel()
-	for name, settings := range map[string]string{
-		"streaming": "",
-		"shards":    shards,
-		"pipelines": "RELAY_MODE=polling RELAY_PIPELINES=shop",
-		"tenants":   "RELAY_MODE=polling OUTBOX_TABLES=public.outbox REPLICATION_SLOT= REPLICATION_PUBLICATION=",
-	} {
+	for name, settings := range kindsOfRelay {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			in := install(t, settings+" ROUTER_TOPIC_ALLOW={svc}.*")
@@ -76,6 +79,45 @@ func TestLostVariableWaitsForAccept(t *testing.T) {
 			in.expectEachOnce()
 		})
 	}
+}
+
+// A leader that steps down can lose the lock before its next session has compared the settings.
+func TestSupersededLeaderWaitsWithoutTheLock(t *testing.T) {
+	t.Parallel()
+	for name, settings := range kindsOfRelay {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			in := install(t, settings+" ROUTER_TOPIC_ALLOW={svc}.*")
+			old := in.start()
+			in.write()
+			in.await("0", pendingCount)
+			in.queueForLocks(max(1, in.Config(t).Relay.Shards))
+
+			in.set("ROUTER_TOPIC_ALLOW=")
+			in.command(0, "accept", "--yes")
+			in.awaitLog(old, "another relay holds the lock", waits, "ROUTER_TOPIC_ALLOW is set instead of unset")
+		})
+	}
+}
+
+// queueForLocks makes other sessions get the advisory locks of the leaders as soon as those release them.
+func (in *installation) queueForLocks(leaders int) {
+	const locks = ` FROM pg_locks WHERE locktype = 'advisory' AND classid::bigint >> 16 = x'7772'::int AND mode = 'ExclusiveLock'
+		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`
+
+	var keys []string
+	fixture.Await(in.t, "all leaders hold their locks", func() bool {
+		keys = strings.Fields(in.DB.Text(in.t, "SELECT coalesce(string_agg((classid::bigint << 32 | objid::bigint)::text, ' '), '')"+locks))
+		return len(keys) == leaders
+	})
+
+	var queued sync.WaitGroup
+	for _, key := range keys {
+		conn := in.DB.Connect(in.t)
+		queued.Go(func() { _, _ = conn.Exec(in.t.Context(), "SELECT pg_advisory_lock("+key+")") }) // the relay's log shows the result
+	}
+	in.t.Cleanup(queued.Wait)
+	in.await(fmt.Sprint(leaders), "SELECT count(*)"+locks+" AND NOT granted")
 }
 
 // The first relay gets all the work, because it is alone. It must not keep any once it waits and another replica can publish.
