@@ -16,7 +16,8 @@ import (
 	"walrelay/postgres/table"
 )
 
-// A leader's lock is free for a moment between its sessions, so one look does not show that there is none.
+// One look at the lock proves nothing: it is free for a moment between a leader's sessions, and a relay that is about to
+// wait holds it for a moment.
 const (
 	leaderLooks    = 5
 	leaderInterval = 250 * time.Millisecond
@@ -159,19 +160,28 @@ func (a Acceptance) checkNoLeader(ctx context.Context, conn *pgx.Conn, info tabl
 		return nil
 	}
 
-	for range leaderLooks {
+	for held, free := 0, 0; ; {
 		session, err := leader.Describe(ctx, conn, info.TableOID)
 		if err != nil {
 			return err
 		}
+
+		free++
 		if session != "" {
+			held++
+			free = 0
+		}
+
+		if free == leaderLooks {
+			return nil
+		}
+		if held == leaderLooks {
 			return a.leaderError(ctx, conn, info, d, session)
 		}
 		if err := timing.Sleep(ctx, leaderInterval); err != nil {
 			return err
 		}
 	}
-	return nil
 }
 
 func (a Acceptance) leaderError(ctx context.Context, conn *pgx.Conn, info table.Info, d state.Differences, session string) error {

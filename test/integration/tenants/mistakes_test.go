@@ -82,7 +82,7 @@ func TestStandbyOfAnotherServiceWaits(t *testing.T) {
 
 	replica.Stop(t)
 	first.Stop(t)
-	f.Walrelay(t, 0, "accept", "--yes")
+	f.AcceptBesideAStandby(t)
 	publish(t, f)
 	standby.Stop(t)
 

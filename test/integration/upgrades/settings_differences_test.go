@@ -37,6 +37,7 @@ func TestLeaderWarnsOfOtherSettings(t *testing.T) {
 	first := in.start()
 	in.await("blue", storedCluster)
 	first.Stop(t)
+	in.await("0", "SELECT count(*)"+leaderLocks) // beside a leader, the successor would wait for its cluster's id
 	logcheck.Absent(t, first.Log(), otherSettings)
 	logcheck.Absent(t, first.Log(), clusterReplaced)
 

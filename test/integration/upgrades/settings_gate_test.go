@@ -21,6 +21,9 @@ const (
 	wholeState   = "SELECT string_agg(s::text, ' ' ORDER BY outbox, shard) FROM walrelay_state s"
 	pendingCount = "SELECT count(*) FROM outbox WHERE published_at IS NULL"
 	slotCount    = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"
+
+	leaderLocks = ` FROM pg_locks WHERE locktype = 'advisory' AND classid::bigint >> 16 = x'7772'::int AND mode = 'ExclusiveLock'
+		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`
 )
 
 // awaitLog waits until a relay has logged all the texts.
@@ -29,6 +32,16 @@ func (in *installation) awaitLog(b *fixture.Binary, texts ...string) {
 	fixture.Await(in.t, fmt.Sprintf("the relay logs %q", texts), func() bool {
 		return !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(b.Log(), text) })
 	})
+}
+
+// startListening is like start, but also waits until every shard that polls would notice walrelay accept.
+func (in *installation) startListening() *fixture.Binary {
+	in.t.Helper()
+	b := in.start()
+	if cfg := in.Config(in.t).Relay; cfg.Mode == "polling" {
+		fixture.Await(in.t, "the relay polls", func() bool { return strings.Count(b.Log(), `"msg":"polling"`) >= max(1, cfg.Shards) })
+	}
+	return b
 }
 
 // expectWait requires that a new relay and doctor report the difference. It returns that relay, and doctor's fix.
@@ -58,7 +71,7 @@ func TestLostVariableWaitsForAccept(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			in := install(t, settings+" ROUTER_TOPIC_ALLOW={svc}.*")
-			old := in.start()
+			old := in.startListening()
 			in.write()
 			in.await("0", pendingCount)
 			fixture.Contains(t, in.command(0, "accept"), "nothing to accept")
@@ -88,9 +101,7 @@ func TestSupersededLeaderWaitsWithoutTheLock(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			in := install(t, settings+" ROUTER_TOPIC_ALLOW={svc}.*")
-			old := in.start()
-			in.write()
-			in.await("0", pendingCount)
+			old := in.startListening()
 			in.queueForLocks(max(1, in.Config(t).Relay.Shards))
 
 			in.set("ROUTER_TOPIC_ALLOW=")
@@ -102,12 +113,9 @@ func TestSupersededLeaderWaitsWithoutTheLock(t *testing.T) {
 
 // queueForLocks makes other sessions get the advisory locks of the leaders as soon as those release them.
 func (in *installation) queueForLocks(leaders int) {
-	const locks = ` FROM pg_locks WHERE locktype = 'advisory' AND classid::bigint >> 16 = x'7772'::int AND mode = 'ExclusiveLock'
-		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`
-
 	var keys []string
 	fixture.Await(in.t, "all leaders hold their locks", func() bool {
-		keys = strings.Fields(in.DB.Text(in.t, "SELECT coalesce(string_agg((classid::bigint << 32 | objid::bigint)::text, ' '), '')"+locks))
+		keys = strings.Fields(in.DB.Text(in.t, "SELECT coalesce(string_agg((classid::bigint << 32 | objid::bigint)::text, ' '), '')"+leaderLocks))
 		return len(keys) == leaders
 	})
 
@@ -117,7 +125,7 @@ func (in *installation) queueForLocks(leaders int) {
 		queued.Go(func() { _, _ = conn.Exec(in.t.Context(), "SELECT pg_advisory_lock("+key+")") }) // the relay's log shows the result
 	}
 	in.t.Cleanup(queued.Wait)
-	in.await(fmt.Sprint(leaders), "SELECT count(*)"+locks+" AND NOT granted")
+	in.await(fmt.Sprint(leaders), "SELECT count(*)"+leaderLocks+" AND NOT granted")
 }
 
 // The first relay gets all the work, because it is alone. It must not keep any once it waits and another replica can publish.
@@ -193,6 +201,7 @@ func TestAcceptWithoutAccessToTheLocks(t *testing.T) {
 	fixture.Contains(t, in.command(1, "accept", "--yes"), "is the leader")
 
 	production.Stop(t)
+	in.await("0", "SELECT count(*)"+leaderLocks)
 	in.command(0, "accept", "--yes")
 	in.await("green", storedCluster)
 }
@@ -218,7 +227,7 @@ func TestAnotherClusterCannotSeizeTheTable(t *testing.T) {
 		t.Fatalf("the waiting relay has published, or changed the state from\n%s to\n%s", before, after)
 	}
 
-	in.command(0, "accept", "--yes")
+	in.AcceptBesideAStandby(t)
 	in.await("0", pendingCount)
 	in.await("green", storedCluster)
 }
@@ -235,7 +244,7 @@ func TestUpgradeAndRollbackNeedNoCommand(t *testing.T) {
 		current = next
 		in.write()
 		in.await("0", pendingCount)
-		logcheck.Absent(t, current.Log(), waits)
+		logcheck.Absent(t, current.Log(), "is unset instead of") // it may wait briefly for Kafka's first answer
 	}
 
 	in.write()
