@@ -84,6 +84,15 @@ func (d Differences) Has(variable string) bool {
 	return found
 }
 
+// Names returns the variables in the syntax of RELAY_ACCEPT.
+func (d Differences) Names() string {
+	var names []string
+	for _, one := range d {
+		names = append(names, one.Variable)
+	}
+	return joinSorted(names)
+}
+
 func (d Differences) find(variable string) (Difference, bool) {
 	i := slices.IndexFunc(d, func(one Difference) bool { return one.Variable == variable })
 	if i < 0 {

@@ -71,14 +71,18 @@ func (t Table) Decide(last Record, info table.Info, f Facts) Differences {
 	own := t.Succeed(last, info, f)
 	changed := t.Compare(last.Settings, info, "")
 	superseded := f.Strict || f.Seen.Any && last.Changes.Accepted.After(f.Seen.Accepted)
+	d := t.lostVariables(last.Settings, changed)
 
-	// A copy of a schema is a new tenant. Settings without an Origin show only whether the table has moved.
+	// A copy of a schema is a new tenant. Settings without an Origin show only whether the table has moved, as it also
+	// has in a restore, so topics that differ only by a lost ROUTER_TOPIC are not a copy's own.
 	cloned := isClone(last.Origin, own.Origin, f.Seen)
 	copied := cloned || last.Moved && last.Origin.Table != own.Origin.Table
-	separate := copied && (hasOwnTopics(last.Settings, own) || hasOwnCluster(last.Settings, own, f.Cluster))
+	lostTopic := last.Origin == (Origin{}) && d.Has("ROUTER_TOPIC") && (!o.ServiceSet || own.Service == last.Service)
+	ownTopics := hasOwnTopics(last.Settings, own) && !lostTopic
+	ownCluster := hasOwnCluster(last.Settings, own, f.Cluster)
+	separate := copied && (ownTopics || ownCluster)
 	exempt := separate && !f.Strict && !slices.Contains(o.Choices.Accept, DatabaseVariable)
 
-	d := t.lostVariables(last.Settings, changed)
 	renamed := last.renamedDatabase(o)
 	if exempt { // no copy may publish the rows that its original leaves alone
 		d = slices.DeleteFunc(d, func(one Difference) bool { return one.Variable != "OUTBOX_PENDING" })
@@ -96,7 +100,7 @@ func (t Table) Decide(last Record, info table.Info, f Facts) Differences {
 	if cloned && !separate {
 		d = append(d, Difference{Variable: DatabaseVariable, Text: fmt.Sprintf(
 			"DATABASE_URL leads to %s instead of %s, which may be a copy, but has the same Kafka cluster and topics", own.Origin.address(), last.Origin.address())})
-	} else if cloned && f.NamedTopic != "" && !hasOwnCluster(last.Settings, own, f.Cluster) {
+	} else if cloned && f.NamedTopic != "" && !ownCluster {
 		d = append(d, Difference{Variable: DatabaseVariable, Fix: "give a copy its own KAFKA_BROKERS, or limit it to its own topics with ROUTER_TOPIC_ALLOW",
 			Text: fmt.Sprintf("DATABASE_URL leads to %s instead of %s, which may be a copy, but has the same Kafka cluster, and rows that name the topic %q",
 				own.Origin.address(), last.Origin.address(), f.NamedTopic)})
@@ -232,14 +236,16 @@ func hasOwnTopics(last, own Settings) bool {
 	return template(own.Routing, own.Service) != template(last.Routing, last.Service) && !overlap(own.Routing.MappedTopics(), last.Routing.MappedTopics())
 }
 
-// otherCluster reports another cluster id, unless the same address now leads to another cluster.
+// otherCluster reports another cluster id, unless the same address now leads to another cluster. Releases up to 6a666abb store
+// no address, so only their running leader shows that a relay has the wrong one.
 func otherCluster(last, own Settings, f Facts, superseded bool) Differences {
 	stored := last.Routing.Cluster
 	if stored == "" || f.Cluster == stored {
 		return nil
 	}
 
-	replaced := f.Seen.Cluster == stored || own.Origin.sharesBroker(last.Origin) && f.Seen.Led != stored
+	sameAddress := last.Origin.Brokers == "" || own.Origin.sharesBroker(last.Origin)
+	replaced := f.Seen.Cluster == stored || sameAddress && f.Seen.Led != stored
 	if replaced && !superseded {
 		return nil
 	}

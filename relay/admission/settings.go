@@ -203,7 +203,13 @@ func (g *SettingsGate) closeLocked(d state.Differences, led bool, grace time.Dur
 		g.since = time.Now()
 	}
 
-	why := Explain(g.Outbox, d, acceptCommand(g.Outbox))
+	// Unlike the command, the variable would let a stray relay or a second service replace a running leader.
+	advice := acceptCommand(g.Outbox)
+	if !led && !d.Has(state.ServiceVariable) {
+		advice += ", or start the relay once with RELAY_ACCEPT=" + d.Names()
+	}
+
+	why := Explain(g.Outbox, d, advice)
 	why.Led = led
 	why.Quiet = time.Since(g.since) < grace
 	g.waiting.Store(why)

@@ -19,25 +19,35 @@ import (
 	"walrelay/sink/seeds"
 )
 
-// sampledOffsets is how many of the latest offsets of each partition are read.
-const sampledOffsets = 50
+const (
+	// sampledOffsets is how many of the latest offsets of each partition are read.
+	sampledOffsets = 50
+
+	// A partitioner fits randomly placed keys once in partitions^keys topics. Such a fit proves nothing below these odds.
+	minOdds = 200
+)
 
 // Sample counts how many keyed records of a topic are where each partitioner would put them.
 type Sample struct {
 	partitions int
+	keys       map[string]bool // distinct ones, until they are conclusive
 	Records    int
 	Matches    map[sink.Partitioner]int
 }
 
 // New returns an empty sample of a topic.
 func New(partitions int) *Sample {
-	return &Sample{partitions: partitions, Matches: make(map[sink.Partitioner]int)}
+	return &Sample{partitions: partitions, keys: make(map[string]bool), Matches: make(map[sink.Partitioner]int)}
 }
 
 // Add counts a record.
 func (s *Sample) Add(r *kgo.Record) {
 	if len(r.Key) == 0 { // librdkafka spreads empty keys randomly
 		return
+	}
+
+	if !s.Conclusive() {
+		s.keys[string(r.Key)] = true
 	}
 
 	s.Records++
@@ -58,7 +68,12 @@ func (s *Sample) Candidates() (all []sink.Partitioner) {
 	return all
 }
 
-// FindOther returns the first of the topics whose records fit exactly one partitioner, if that is not the configured one.
+// Conclusive reports whether the sample has so many keys that a partitioner is unlikely to fit them by chance.
+func (s *Sample) Conclusive() bool {
+	return math.Pow(float64(s.partitions), float64(len(s.keys))) >= minOdds
+}
+
+// FindOther returns the first of the topics whose conclusive sample fits exactly one partitioner, if that is not the configured one.
 // It skips topics that are missing or that the ACLs hide.
 func FindOther(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []string) (topic string, fitting sink.Partitioner, err error) {
 	opts, err := cfg.Connect(slog.New(slog.DiscardHandler))
@@ -103,7 +118,8 @@ func FindOther(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []s
 
 	slices.Sort(readable)
 	for _, name := range readable {
-		if all := samples[name].Candidates(); len(all) == 1 && all[0] != cmp.Or(cfg.Partitioner, sink.Murmur2) {
+		s := samples[name]
+		if all := s.Candidates(); s.Conclusive() && len(all) == 1 && all[0] != cmp.Or(cfg.Partitioner, sink.Murmur2) {
 			return name, all[0], nil
 		}
 	}

@@ -216,6 +216,7 @@ func TestAnotherClusterCannotSeizeTheTable(t *testing.T) {
 
 	in.set("KAFKA_BROKERS=" + startCluster(t, "green"))
 	stray, _ := in.expectWait("KAFKA_BROKERS is green instead of blue")
+	logcheck.Absent(t, stray.Log(), "RELAY_ACCEPT")
 	host, _ := os.Hostname()
 	fixture.Contains(t, in.command(1, "accept", "--yes"), "is the leader", "on host "+host, "PostgreSQL pid")
 
@@ -269,7 +270,7 @@ func TestWaitingRelayReplacesALostSlot(t *testing.T) {
 	in.await("0", slotCount+" AND active")
 	in.DB.Exec(t, "SELECT pg_drop_replication_slot('"+in.Slot+"')")
 	in.set("ROUTER_HEADERS=")
-	in.awaitLog(in.Binary(t), waits, "WAL gap", "slot created")
+	in.awaitLog(in.Binary(t), waits, "WAL gap", "slot created", "start the relay once with RELAY_ACCEPT=ROUTER_HEADERS ")
 	in.await("1", slotCount)
 }
 

@@ -55,15 +55,16 @@ A relay waits in these cases:
     OUTBOX_PENDING, KAFKA_PARTITIONER, and the ROUTER_* and OUTBOX_COLUMN_* variables that shape
     records. Setting it to any value, including its default, ends the wait.
   - KAFKA_PARTITIONER: at the first start it is unset, and exactly one other partitioner fits the
-    latest records of a topic. That needs the Read ACL, and a topic that the newest rows or the
-    settings name.
+    latest records of a topic. That needs the Read ACL, several keys, and a topic that the newest
+    rows or the settings name.
 
 A copy with its own cluster or topics waits only for another database name or a lost OUTBOX_PENDING.
 A topic that one of its newest rows names is not its own, so exclude it with ROUTER_TOPIC_ALLOW.
 
 Ports are ignored, so the relay cannot always tell environments with equal host names apart. Nor can it
 tell a stray relay with its own ROUTER_TOPIC from a deliberate change. A new process with another database
-host takes the original for a copy if PostgreSQL has restarted since the last leader ran.`,
+host takes the original for a copy if PostgreSQL has restarted since the last leader ran. If that leader
+was release 6a666abb, another cluster is noticed only while it runs.`,
 		Example: `  walrelay accept
   kubectl exec -it WAITING-POD -- walrelay accept`,
 		Args: cli.NoArgs,

@@ -54,7 +54,7 @@ func (c *cluster) checkPartitioner(topics []topic, sample *recordSample) {
 			matching = append(matching, name)
 		case moved == 0:
 			inconclusive = append(inconclusive, name)
-		case len(candidates) == 1 && c.waitsForPartitioner:
+		case len(candidates) == 1 && c.waitsForPartitioner && s.Conclusive():
 			c.fail(check, text+"; the relay would wait", set("KAFKA_PARTITIONER=%s", candidates[0]), do("or, if keys may move, run walrelay accept"))
 		case len(candidates) == 1:
 			c.warn(check, text, set("KAFKA_PARTITIONER=%s", candidates[0]))
