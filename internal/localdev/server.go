@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/caarlos0/env/v11"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/localdev/child"
@@ -76,6 +77,20 @@ func (m Mode) String() string {
 	default:
 		return "immediate"
 	}
+}
+
+// NewFromEnv starts a server with the binaries that the environment selects, and downloads them if necessary.
+func NewFromEnv(ctx context.Context, progress func(Progress)) (*Server, error) {
+	cfg, err := env.ParseAs[Config]()
+	if err != nil {
+		return nil, err
+	}
+
+	binaries, err := Ensure(ctx, cfg, 0, progress)
+	if err != nil {
+		return nil, err
+	}
+	return New(ctx, Options{Binaries: binaries})
 }
 
 // New runs initdb, starts a server and waits up to a minute for it to accept connections. If this

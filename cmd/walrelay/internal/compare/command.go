@@ -14,9 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/caarlos0/env/v11"
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
@@ -24,7 +22,7 @@ import (
 	"walrelay/cmd/walrelay/internal/progress"
 	"walrelay/config"
 	"walrelay/internal/localdev"
-	"walrelay/relay"
+	"walrelay/internal/timing"
 	"walrelay/runner"
 	"walrelay/runner/control"
 )
@@ -153,42 +151,35 @@ func checkWritable(name string) error {
 
 func (f *compareFlags) run(ctx context.Context, stdout, stderr io.Writer) (err error) {
 	f.Line = progress.NewLine(stderr, printer.WantsColor(stderr))
-
-	environ := os.Environ()
-	if f.demo {
-		servers, err := startServers(ctx, f.logf)
-		if err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, servers.close()) }()
-		f.Servers = servers.what
-		environ = append(environ, "DATABASE_URL_FILE=", "DATABASE_URL="+servers.postgres.URL("postgres"), "KAFKA_BROKERS="+servers.broker.Addr())
+	f.Environ = os.Environ()
+	if !f.demo {
+		return f.compare(ctx, stdout)
 	}
 
-	// Validate the settings before creating anything. Each measurement sets its own mode.
-	cfg, _, err := config.Load(append(environ, "RELAY_MODE=wal", "RELAY_AFTER_PUBLISH=mark"))
+	server, err := localdev.NewFromEnv(ctx, func(p localdev.Progress) { f.logf("%s", p) })
 	if err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, server.Close()) }()
 
-	self, err := os.Executable()
+	broker, err := localdev.StartBroker(localdev.BrokerOptions{})
 	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
+		return err
 	}
+	defer broker.Close()
 
-	f.Database = cfg.Database.URL
-	f.Cluster = cfg.Kafka
-	f.Cluster.Transactional = cfg.Relay.Delivery == relay.ExactlyOnce
-	f.Environ = environ
-	f.PollingInterval = cfg.Polling.Interval
+	f.Servers = fmt.Sprintf("PostgreSQL %d.%d and an embedded broker", server.Binaries().Major, server.Binaries().Minor)
+	f.Environ = append(f.Environ, "DATABASE_URL_FILE=", "DATABASE_URL="+server.URL("postgres"), "KAFKA_BROKERS="+broker.Addr())
+	f.logf("started %s (temporary)", f.Servers)
+	return f.compare(ctx, stdout)
+}
 
-	connect, err := cfg.Kafka.Connect(slog.New(slog.DiscardHandler))
+func (f *compareFlags) compare(ctx context.Context, stdout io.Writer) (err error) {
+	// Validate the settings before creating anything. Each measurement sets its own mode.
+	f.Config, _, err = config.Load(append(f.Environ, "RELAY_MODE=wal", "RELAY_AFTER_PUBLISH=mark"))
 	if err != nil {
-		return config.Problems{err}
+		return err
 	}
-
-	f.Kafka = append(connect, kgo.SeedBrokers(cfg.Kafka.Brokers...), kgo.ClientID(cfg.Kafka.ClientID))
-	f.Relay = []string{self, tracedName}
 
 	report, err := runModes(ctx, f.Options)
 	f.Line.Clear()
@@ -233,44 +224,6 @@ func toFile(name string, write func(io.Writer) error) error {
 	return errors.Join(write(file), file.Close())
 }
 
-// servers are the temporary servers of --demo.
-type servers struct {
-	postgres *localdev.Server
-	broker   *localdev.Broker
-	what     string
-}
-
-func startServers(ctx context.Context, logf func(string, ...any)) (*servers, error) {
-	var cfg localdev.Config
-	if err := env.Parse(&cfg); err != nil {
-		return nil, err
-	}
-
-	binaries, err := localdev.Ensure(ctx, cfg, 0, func(p localdev.Progress) { logf("%s", p) })
-	if err != nil {
-		return nil, err
-	}
-
-	s := &servers{what: fmt.Sprintf("PostgreSQL %d.%d and an embedded broker", binaries.Major, binaries.Minor)}
-	s.postgres, err = localdev.New(ctx, localdev.Options{Binaries: binaries})
-	if err != nil {
-		return nil, err
-	}
-
-	s.broker, err = localdev.StartBroker(localdev.BrokerOptions{})
-	if err != nil {
-		return nil, errors.Join(err, s.postgres.Close())
-	}
-
-	logf("started %s (temporary)", s.what)
-	return s, nil
-}
-
-func (s *servers) close() error {
-	s.broker.Close()
-	return s.postgres.Close()
-}
-
 const tracedName = "run-traced"
 
 // TracedCommand returns the hidden command that compare runs as the relay under test.
@@ -291,13 +244,8 @@ func TracedCommand(version string) *cobra.Command {
 			}
 
 			trace := newTraceWriter(pipe)
-			done := make(chan struct{})
-			written := make(chan error, 1)
-			go func() { written <- trace.Run(done) }()
-			defer func() {
-				close(done)
-				err = errors.Join(err, <-written, pipe.Close())
-			}()
+			_, stopFlushing := timing.Every(context.Background(), flushInterval, func(context.Context) error { return trace.Flush() })
+			defer func() { err = errors.Join(err, stopFlushing(), trace.Flush(), pipe.Close()) }()
 
 			log := cli.NewLogger(cfg.Log, cmd.ErrOrStderr())
 			p, err := process.NewSingle(cfg, runner.Options{Log: log, Version: version, Internal: control.Options{Trace: trace}})

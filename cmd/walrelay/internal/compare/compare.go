@@ -4,43 +4,38 @@
 package compare
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
+	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/progress"
+	"walrelay/config"
 	"walrelay/internal/localdev/child"
 	"walrelay/postgres"
-	"walrelay/sink"
 	"walrelay/sink/seeds"
 )
 
 // Options configures runModes.
 type Options struct {
-	Database string      // DATABASE_URL; the role must be able to create tables
-	Cluster  sink.Config // the Kafka settings, which the relay takes from Environ
-	Kafka    []kgo.Opt   // connection options for the consumer and the admin client
-	Servers  string      // description for the report; if empty, the PostgreSQL version
+	Config  config.Config  // the role of DATABASE_URL must be able to create tables
+	Environ []string       // from which Config was loaded; the base environment of the relay under test
+	Servers string         // description for the report; if empty, the PostgreSQL version
+	Line    *progress.Line // shows the progress and the log
 
 	Rate    int           // events per second
 	For     time.Duration // per mode, excluding the warm-up
 	Payload int           // approximate size in bytes
 	PerTx   int           // events per transaction
 	Modes   []string      // names from allModes, in the order of measurement
-
-	PollingInterval time.Duration // of the relay under test, for the report
-
-	Relay   []string       // command of the relay under test; it writes its trace to file descriptor 3
-	Environ []string       // base environment of the relay
-	Line    *progress.Line // shows the progress and the log
 }
 
 func (o Options) logf(format string, args ...any) { fmt.Fprintf(o.Line, format+"\n", args...) }
@@ -88,44 +83,34 @@ func selected(names []string) []Mode {
 // runModes measures the modes in sequence. A mode that the server or role does not support is skipped
 // and listed in the report. runModes drops everything it created, even if ctx is canceled.
 func runModes(ctx context.Context, o Options) (*Report, error) {
-	conn, err := postgres.ConnectURL(ctx, o.Database)
+	client, err := cli.KafkaClient(o.Config.Kafka, slog.New(slog.DiscardHandler))
 	if err != nil {
-		return nil, fmt.Errorf("connect to PostgreSQL: %w", err)
-	}
-	defer func() {
-		bound, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
-		defer cancel()
-		conn.Close(bound)
-	}()
-
-	client, err := seeds.NewClient(o.Kafka)
-	if err != nil {
-		return nil, fmt.Errorf("create a Kafka client: %w", err)
+		return nil, config.Problems{err}
 	}
 	defer client.Close()
 
+	conn, err := postgres.ConnectURL(ctx, o.Config.Database.URL)
+	if err != nil {
+		return nil, fmt.Errorf("connect to PostgreSQL: %w", err)
+	}
+	defer postgres.Close(conn.PgConn())
+
 	if err := seeds.Ping(ctx, client); err != nil {
-		return nil, fmt.Errorf("reach Kafka at %s: %w", strings.Join(o.Cluster.Brokers, ","), err)
+		return nil, fmt.Errorf("reach Kafka at %s: %w", strings.Join(o.Config.Kafka.Brokers, ","), err)
 	}
 
-	id := make([]byte, 4)
-	rand.Read(id) // never fails
-	suffix := hex.EncodeToString(id)
-
+	suffix := fmt.Sprintf("%08x", rand.Uint32())
 	db, err := preflight(ctx, o, conn, client, topicPrefix+suffix)
 	if err != nil {
 		return nil, err
 	}
-	if o.Servers == "" {
-		o.Servers = db.server
-	}
 
 	r := &Report{
-		At: time.Now().UTC().Truncate(time.Second), Machine: child.Machine(), Servers: o.Servers,
-		Rate: o.Rate, Seconds: o.For.Seconds(), Payload: o.Payload, PerTx: o.PerTx, PollingInterval: o.PollingInterval.String(),
+		At: time.Now().UTC().Truncate(time.Second), Machine: child.Machine(), Servers: cmp.Or(o.Servers, db.server),
+		Rate: o.Rate, Seconds: o.For.Seconds(), Payload: o.Payload, PerTx: o.PerTx, PollingInterval: o.Config.Polling.Interval.String(),
 	}
 
-	base := setup{o: o, conn: conn, admin: kadm.NewClient(client), schema: db.schema, suffix: suffix, noWAL: db.noWAL}
+	base := setup{o: o, conn: conn, admin: kadm.NewClient(client), db: db, suffix: suffix}
 
 	o.logf("baseline: the writers alone")
 	r.Baseline, err = base.measure(ctx, nil)

@@ -3,7 +3,6 @@ package compare
 import (
 	"bytes"
 	"encoding/json"
-	"io"
 	"strings"
 	"testing"
 	"time"
@@ -15,33 +14,24 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// All trace entries reach the reader, including those written just before shutdown.
+// All trace entries reach the reader after a flush.
 func TestTrace(t *testing.T) {
-	r, w := io.Pipe()
-	trace := newTraceWriter(w)
-	done := make(chan struct{})
+	var pipe bytes.Buffer
+	trace := newTraceWriter(&pipe)
 	j := newJournal()
 	ids := []outbox.EventID{{1}, {2}}
 	began := time.Now()
 	j.expect(ids, began)
-
-	ended := make(chan error, 1)
-	go func() {
-		err := trace.Run(done)
-		w.Close()
-		ended <- err
-	}()
 
 	trace.Received(ids[0])
 	trace.Received(ids[1])
 	trace.Acked(ids[0])
 	trace.Received(ids[0]) // a duplicate is ignored
 	trace.Acked(outbox.EventID{9})
-	close(done)
-	if err := readTrace(r, j); err != nil {
+	if err := trace.Flush(); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; err != nil {
+	if err := readTrace(&pipe, j); err != nil {
 		t.Fatal(err)
 	}
 

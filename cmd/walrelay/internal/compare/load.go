@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -12,10 +13,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/internal/timing"
 	"walrelay/outbox"
+	"walrelay/outbox/identity"
 	"walrelay/postgres"
-	"walrelay/sink/seeds"
 )
 
 // perWriter is the transactions per second assigned to one connection. It is low because each commit
@@ -30,7 +32,7 @@ func (m *measurement) write(ctx context.Context, began time.Time, length time.Du
 	group, ctx := errgroup.WithContext(ctx)
 	for range 1 + int(rate)/perWriter {
 		group.Go(func() error {
-			conn, err := postgres.ConnectURL(ctx, m.setup.o.Database)
+			conn, err := postgres.ConnectURL(ctx, m.setup.o.Config.Database.URL)
 			if err != nil {
 				return fmt.Errorf("connect a writer: %w", err)
 			}
@@ -87,8 +89,8 @@ func padding(payload int) string { return strings.Repeat("x", max(0, payload-len
 
 // consume records the arrival of each event until ctx is done.
 func (m *measurement) consume(ctx context.Context) error {
-	client, err := seeds.NewClient(m.setup.o.Kafka, kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.ConsumeTopics(m.topic),
-		kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))
+	client, err := cli.KafkaClient(m.setup.o.Config.Kafka, slog.New(slog.DiscardHandler), kgo.ConsumeTopics(m.topic),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))
 	if err != nil {
 		return fmt.Errorf("create a consumer: %w", err)
 	}
@@ -98,12 +100,8 @@ func (m *measurement) consume(ctx context.Context) error {
 		fetches := client.PollFetches(ctx)
 		at := time.Now()
 		for r := range fetches.RecordsAll() {
-			for _, h := range r.Headers {
-				if h.Key == "event_id" {
-					if id, ok := outbox.ParseEventID(h.Value); ok {
-						m.journal.note(id, consumed, at)
-					}
-				}
+			if id, ok := outbox.ParseEventID(identity.Header(r, "event_id")); ok {
+				m.journal.note(id, consumed, at)
 			}
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -34,9 +33,8 @@ type setup struct {
 	o      Options
 	conn   *pgx.Conn
 	admin  *kadm.Client
-	schema string
+	db     database
 	suffix string // makes object names unique
-	noWAL  string // why the mode wal cannot be measured, or ""
 }
 
 // measurement measures one mode or, if mode is nil, the baseline without a relay.
@@ -49,25 +47,7 @@ type measurement struct {
 	replicas int16 // of the topic
 	pad      string
 	journal  *journal
-	log      logBuffer // the relay's standard error
-}
-
-// logBuffer is a text buffer that is safe for concurrent use.
-type logBuffer struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (lb *logBuffer) Write(b []byte) (int, error) {
-	lb.mu.Lock()
-	defer lb.mu.Unlock()
-	return lb.text.Write(b)
-}
-
-func (lb *logBuffer) String() string {
-	lb.mu.Lock()
-	defer lb.mu.Unlock()
-	return lb.text.String()
+	log      strings.Builder // the relay's standard error; read it only after the relay has exited
 }
 
 // outboxColumns returns the default column mapping, which the temporary table always uses.
@@ -84,7 +64,7 @@ func isOutboxSetting(setting string) bool {
 
 func (s setup) measure(ctx context.Context, mode *Mode) (result Result, err error) {
 	name := "walrelay_compare_" + s.suffix
-	m := &measurement{setup: s, mode: mode, table: outbox.Table{Schema: s.schema, Name: name}, slot: name, pad: padding(s.o.Payload), journal: newJournal()}
+	m := &measurement{setup: s, mode: mode, table: outbox.Table{Schema: s.db.schema, Name: name}, slot: name, pad: padding(s.o.Payload), journal: newJournal()}
 	if mode != nil {
 		m.topic = topicPrefix + s.suffix + "." + strings.ReplaceAll(mode.Name, "+", "-")
 	}
@@ -111,8 +91,8 @@ func (m *measurement) create(ctx context.Context) error {
 	}
 
 	wanted := map[string]bool{"0001_outbox": true, "0002_publication": m.mode != nil && m.mode.slot, "0003_notify": m.mode != nil && m.mode.notify}
-	if wanted["0002_publication"] && m.setup.noWAL != "" {
-		return &unavailableError{m.setup.noWAL}
+	if wanted["0002_publication"] && m.setup.db.noWAL != "" {
+		return &unavailableError{m.setup.db.noWAL}
 	}
 
 	for _, f := range files {
@@ -146,7 +126,7 @@ func (m *measurement) drop(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, dropLimit)
 	defer cancel()
 
-	conn, err := postgres.ConnectURL(ctx, m.setup.o.Database) // cancellation may have closed m.conn
+	conn, err := postgres.ConnectURL(ctx, m.setup.o.Config.Database.URL) // cancellation may have closed m.conn
 	if err != nil {
 		return fmt.Errorf("drop table %s, slot and publication %s: %w", m.table, m.slot, err)
 	}
@@ -164,9 +144,7 @@ func (m *measurement) drop(ctx context.Context) error {
 	}
 
 	if m.topic != "" {
-		if resp, err := m.setup.admin.DeleteTopics(ctx, m.topic); err != nil {
-			errs = append(errs, fmt.Errorf("delete topic %s: %w", m.topic, err))
-		} else if err := resp.Error(); err != nil && !errors.Is(err, kerr.UnknownTopicOrPartition) {
+		if _, err := m.setup.admin.DeleteTopic(ctx, m.topic); err != nil && !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			errs = append(errs, fmt.Errorf("delete topic %s: %w", m.topic, err))
 		}
 	}
@@ -219,27 +197,27 @@ func (m *measurement) withRelay(ctx context.Context) (result Result, err error) 
 	if err != nil {
 		return result, err
 	}
-	defer p.Kill()
 
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	running, stop := context.WithCancel(ctx)
+	defer stop()
 
 	var watching errgroup.Group
-	consuming, stopConsumer := context.WithCancel(ctx)
 	watching.Go(func() error { defer trace.Close(); return readTrace(trace, m.journal) })
-	watching.Go(func() error { return m.consume(consuming) })
+	watching.Go(func() error { return m.consume(running) })
+	watching.Go(func() error { <-p.Done(); stop(); return nil })
 
-	stop := func() error {
-		stopConsumer()
-		return errors.Join(p.Stop(syscall.SIGTERM, 20*time.Second), watching.Wait())
+	result, err = m.load(running, p.Pid())
+	if err != nil && !p.Running() {
+		err = fmt.Errorf("the relay exited: %v", p.Err())
 	}
 
-	result, err = m.load(ctx, p)
-	if serr := stop(); err == nil && serr != nil && p.Err() != nil {
-		err = fmt.Errorf("the relay exited with %w:\n%s", p.Err(), m.log.String())
+	stop()
+	stopErr := errors.Join(p.Stop(syscall.SIGTERM, 20*time.Second), watching.Wait())
+	if err == nil && stopErr != nil && p.Err() != nil {
+		err = fmt.Errorf("the relay exited with %w", p.Err())
 	}
 	if err != nil {
-		return result, err
+		return result, fmt.Errorf("%w\n%s", err, m.log.String())
 	}
 
 	wal := result.Cost.WAL
@@ -251,17 +229,22 @@ func (m *measurement) withRelay(ctx context.Context) (result Result, err error) 
 
 // start starts the relay and returns the read end of its trace pipe.
 func (m *measurement) start() (*child.Process, *os.File, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, nil, fmt.Errorf("find this program: %w", err)
+	}
+
 	read, write, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
 	}
 	defer write.Close() // the child has its own copy
 
-	cmd := exec.Command(m.setup.o.Relay[0], m.setup.o.Relay[1:]...)
+	cmd := exec.Command(self, tracedName)
 	cmd.ExtraFiles = []*os.File{write}
-	cmd.Stdout, cmd.Stderr = nil, &m.log
+	cmd.Stderr = &m.log
 	cmd.Env = append(append(slices.DeleteFunc(slices.Clone(m.setup.o.Environ), isOutboxSetting),
-		"DATABASE_URL="+m.setup.o.Database, "DATABASE_URL_FILE=", "OUTBOX_TABLE="+m.table.String(),
+		"DATABASE_URL="+m.setup.o.Config.Database.URL, "DATABASE_URL_FILE=", "OUTBOX_TABLE="+m.table.String(),
 		"REPLICATION_SLOT="+m.slot, "REPLICATION_PUBLICATION="+m.slot, "ROUTER_TOPIC="+m.topic,
 		"RELAY_AFTER_PUBLISH=mark", "HTTP_ADDR=off", "LOG_LEVEL=warn", "LOG_FORMAT=text"), m.mode.env...)
 
@@ -275,8 +258,8 @@ func (m *measurement) start() (*child.Process, *os.File, error) {
 }
 
 // load runs the warm-up and then the measured load.
-func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err error) {
-	if err := m.warm(ctx, p); err != nil {
+func (m *measurement) load(ctx context.Context, pid int) (r Result, err error) {
+	if err := m.warm(ctx); err != nil {
 		return r, err
 	}
 
@@ -285,52 +268,35 @@ func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err
 		return r, err
 	}
 
-	cpu, _ := child.CPU(p.Pid()) // 0 if unavailable, which the report omits
+	cpu, _ := child.CPU(pid) // 0 if unavailable, which the report omits
 	seen := m.journal.count()
 	began := time.Now()
 	ticks := child.MachineTicks()
 	r.from = began
 
-	written := make(chan error, 1)
-	var writing sync.WaitGroup
-	defer writing.Wait()
-
-	load, cancelLoad := context.WithCancel(ctx)
-	defer cancelLoad()
-
-	writing.Go(func() { written <- m.write(load, began, m.setup.o.For) })
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
-
-	for waiting := true; waiting; {
-		select {
-		case err := <-written:
-			if err != nil {
-				return r, err
-			}
-			waiting = false
-		case <-p.Done():
-			return r, fmt.Errorf("the relay exited: %v\n%s", p.Err(), m.log.String())
-		case <-ticker.C:
-			m.setup.o.Line.Set(fmt.Sprintf("  %s: %d events in %d of %d s, %d in flight", m.mode.Name, m.journal.count()-seen,
-				int(time.Since(began).Seconds()), int(m.setup.o.For.Seconds()), m.journal.waiting()), false)
-		}
+	_, stopProgress := timing.Every(ctx, time.Second, func(context.Context) error {
+		m.setup.o.Line.Set(fmt.Sprintf("  %s: %d events in %d of %d s, %d in flight", m.mode.Name, m.journal.count()-seen,
+			int(time.Since(began).Seconds()), int(m.setup.o.For.Seconds()), m.journal.waiting()), false)
+		return nil
+	})
+	if err := errors.Join(m.write(ctx, began, m.setup.o.For), stopProgress()); err != nil {
+		return r, err
 	}
 
 	r.Busy = child.MachineTicks().BusySince(ticks)
 	r.Written = float64(m.journal.count()-seen) / time.Since(began).Seconds()
-	if err := m.awaitConsumed(ctx, p); err != nil {
+	if err := m.awaitConsumed(ctx); err != nil {
 		return r, err
 	}
 
 	took := time.Since(began)
-	after, _ := child.CPU(p.Pid())
+	after, _ := child.CPU(pid)
 	r.Mode = m.mode.Name
 	r.What = m.mode.what
 	r.Events = m.journal.count() - seen
 	r.Rate = float64(r.Events) / took.Seconds()
 	r.CPU = float64((after - cpu).Microseconds()) / float64(max(1, r.Events))
-	r.Peak, _ = child.Peak(p.Pid())
+	r.Peak, _ = child.Peak(pid)
 
 	to, err := m.position(ctx)
 	r.Cost.WAL = float64(to-from) / float64(max(1, r.Events))
@@ -338,18 +304,18 @@ func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err
 }
 
 // warm writes unmeasured events and waits for them, so that all connections are established.
-func (m *measurement) warm(ctx context.Context, p *child.Process) error {
+func (m *measurement) warm(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyLimit)
 	defer cancel()
 
-	conn, err := postgres.ConnectURL(ctx, m.setup.o.Database)
+	conn, err := postgres.ConnectURL(ctx, m.setup.o.Config.Database.URL)
 	if err != nil {
 		return fmt.Errorf("connect a writer: %w", err)
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
 
 	if m.mode.slot {
-		if err := m.awaitSlot(ctx, p); err != nil {
+		if err := m.awaitSlot(ctx); err != nil {
 			return err // rows written before the slot exists would not be streamed
 		}
 	}
@@ -363,12 +329,12 @@ func (m *measurement) warm(ctx context.Context, p *child.Process) error {
 		}
 	}
 
-	return m.awaitConsumed(ctx, p)
+	return m.awaitConsumed(ctx)
 }
 
 // awaitSlot waits until the relay's slot has a start position. The slot is also active while it is being
 // created, and pg_stat_replication shows a walsender's state only to pg_read_all_stats.
-func (m *measurement) awaitSlot(ctx context.Context, p *child.Process) error {
+func (m *measurement) awaitSlot(ctx context.Context) error {
 	for {
 		var active bool
 		if err := m.setup.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots
@@ -379,28 +345,22 @@ func (m *measurement) awaitSlot(ctx context.Context, p *child.Process) error {
 			return nil
 		}
 
-		select {
-		case <-p.Done():
-			return fmt.Errorf("the relay exited: %v\n%s", p.Err(), m.log.String())
-		case <-ctx.Done():
-			return fmt.Errorf("the relay did not start streaming: %w\n%s", ctx.Err(), m.log.String())
-		case <-time.After(20 * time.Millisecond):
+		if err := timing.Sleep(ctx, 20*time.Millisecond); err != nil {
+			return fmt.Errorf("the relay did not start streaming: %w", err)
 		}
 	}
 }
 
 // awaitConsumed waits until every event is consumed.
-func (m *measurement) awaitConsumed(ctx context.Context, p *child.Process) error {
+func (m *measurement) awaitConsumed(ctx context.Context) error {
 	limit := time.After(lateLimit)
 	for m.journal.waiting() > 0 {
 		select {
 		case <-m.journal.drained:
-		case <-p.Done():
-			return fmt.Errorf("the relay exited: %v\n%s", p.Err(), m.log.String())
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-limit:
-			return fmt.Errorf("%d events have not arrived within %v:\n%s", m.journal.waiting(), lateLimit, m.log.String())
+			return fmt.Errorf("%d events have not arrived within %v", m.journal.waiting(), lateLimit)
 		}
 	}
 	return nil

@@ -15,9 +15,12 @@ import (
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/config"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
+	"walrelay/relay"
 	"walrelay/sink"
+	"walrelay/sink/kafkameta"
 )
 
 const topicPrefix = "walrelay.compare."
@@ -30,7 +33,7 @@ func preflight(ctx context.Context, o Options, conn *pgx.Conn, client *kgo.Clien
 		return db, err
 	}
 
-	acls, err := missingACLs(ctx, client, o.Cluster, topic)
+	acls, err := missingACLs(ctx, client, o.Config, topic)
 	if err != nil {
 		return db, fmt.Errorf("check the Kafka ACLs: %w", err)
 	}
@@ -117,11 +120,11 @@ func inspectDatabase(ctx context.Context, conn *pgx.Conn) (db database, err erro
 }
 
 // missingACLs returns the commands that add the ACLs which the user lacks.
-func missingACLs(ctx context.Context, client *kgo.Client, cfg sink.Config, topic string) (commands []string, err error) {
+func missingACLs(ctx context.Context, client *kgo.Client, cfg config.Config, topic string) (commands []string, err error) {
 	const prefixed = "--resource-pattern-type prefixed "
 	allow := func(resource string, operations ...string) {
 		if len(operations) > 0 {
-			commands = append(commands, cli.AllowCommand(cfg, resource, operations...))
+			commands = append(commands, cli.AllowCommand(cfg.Kafka, resource, operations...))
 		}
 	}
 
@@ -131,7 +134,7 @@ func missingACLs(ctx context.Context, client *kgo.Client, cfg sink.Config, topic
 	}
 
 	allow(prefixed+"--topic "+topicPrefix, denied...)
-	if !cfg.Transactional {
+	if cfg.Relay.Delivery != relay.ExactlyOnce {
 		return commands, nil
 	}
 
@@ -142,10 +145,10 @@ func missingACLs(ctx context.Context, client *kgo.Client, cfg sink.Config, topic
 	allow("--topic "+sink.CheckpointTopic, denied...)
 
 	// Brokers before 3.0 do not know this request, and no broker reports the operation Write without a transaction.
-	id := cfg.TransactionalID + "-" + topic
+	id := cfg.Kafka.TransactionalID + "-" + topic
 	described, err := kadm.NewClient(client).DescribeTransactions(ctx, id)
 	if errors.Is(errors.Join(err, described[id].Err), kerr.TransactionalIDAuthorizationFailed) {
-		allow(prefixed+"--transactional-id "+printer.ShellWord(cfg.TransactionalID), "Write", "Describe")
+		allow(prefixed+"--transactional-id "+printer.ShellWord(cfg.Kafka.TransactionalID), "Write", "Describe")
 	}
 
 	return commands, nil
@@ -153,8 +156,7 @@ func missingACLs(ctx context.Context, client *kgo.Client, cfg sink.Config, topic
 
 // deniedOnTopic returns those of the operations that are denied on a topic, and Create if the topic is missing and cannot be created.
 func deniedOnTopic(ctx context.Context, client *kgo.Client, topic string, operations ...string) ([]string, error) {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
+	req := kafkameta.Request(topic)
 	req.IncludeTopicAuthorizedOperations = true
 
 	resp, err := req.RequestWith(ctx, client)

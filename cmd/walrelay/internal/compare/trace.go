@@ -35,26 +35,11 @@ func newTraceWriter(w io.Writer) *traceWriter {
 	return &traceWriter{buf: bufio.NewWriterSize(w, 256<<10)}
 }
 
-// Run flushes the trace periodically, and a last time when done is closed.
-func (t *traceWriter) Run(done <-chan struct{}) error {
-	ticker := time.NewTicker(flushInterval)
-	defer ticker.Stop()
-
-	for ended := false; !ended; {
-		select {
-		case <-done:
-			ended = true
-		case <-ticker.C:
-		}
-
-		t.mu.Lock()
-		err := t.buf.Flush()
-		t.mu.Unlock()
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+// Flush writes the buffered entries.
+func (t *traceWriter) Flush() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.buf.Flush()
 }
 
 // Received records that an event was passed to the Kafka client.

@@ -50,12 +50,8 @@ func createTopics(ctx context.Context, client *kgo.Client, topics []string) erro
 	return created.Error()
 }
 
-func (c *consumer) close() { c.client.Close() }
-
 // run reads until ctx ends.
 func (c *consumer) run(ctx context.Context) error {
-	defer c.client.Close()
-
 	for {
 		fetches := c.client.PollFetches(ctx)
 		now := time.Now()

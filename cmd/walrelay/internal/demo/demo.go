@@ -3,13 +3,13 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"time"
 
-	"github.com/caarlos0/env/v11"
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
@@ -18,8 +18,10 @@ import (
 	"walrelay/cmd/walrelay/internal/process"
 	"walrelay/config"
 	"walrelay/internal/localdev"
+	"walrelay/internal/timing"
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	relaying "walrelay/relay"
 	"walrelay/runner"
 )
@@ -32,7 +34,6 @@ const (
 	drainWait  = 10 * time.Second       // for the last events to arrive
 	settleWait = 3 * time.Second        // for the slot to catch up: three status intervals
 	pollPause  = 20 * time.Millisecond  // between readiness checks
-	closeWait  = 5 * time.Second        // for a connection to close
 	lagPause   = 200 * time.Millisecond // between slot lag queries
 )
 
@@ -44,7 +45,7 @@ func validateAndRun(ctx context.Context, o options) error {
 	}
 
 	// Validate the environment before starting any server.
-	if _, err := configure(os.Environ(), "postgres://localhost/"+database, "localhost:9092"); err != nil {
+	if _, err := configure("postgres://localhost/"+database, "localhost:9092"); err != nil {
 		return err
 	}
 
@@ -60,11 +61,13 @@ func run(ctx context.Context, o options) (err error) {
 	v := newView(o.out, printer.WantsColor(o.out))
 	v.title()
 
-	server, err := startPostgres(ctx, v)
+	server, err := localdev.NewFromEnv(ctx, func(p localdev.Progress) { v.progress(p.String()) })
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, server.Close()) }()
+
+	v.step(fmt.Sprintf("%s on 127.0.0.1:%d", server.Binaries(), server.Port()))
 
 	broker, err := localdev.StartBroker(localdev.BrokerOptions{})
 	if err != nil {
@@ -74,87 +77,47 @@ func run(ctx context.Context, o options) (err error) {
 
 	v.step("embedded Kafka broker on " + broker.Addr())
 
-	cfg, err := configure(os.Environ(), server.URL(database), broker.Addr())
+	cfg, err := configure(server.URL(database), broker.Addr())
 	if err != nil {
 		return err
 	}
 
-	conn, err := prepare(ctx, cfg, server.URL("postgres"))
-	if err != nil {
+	if err := createDatabase(ctx, server.URL("postgres")); err != nil {
 		return err
 	}
-	defer func() {
-		bound, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeWait)
-		defer cancel()
-		err = errors.Join(err, conn.Close(bound))
-	}()
+
+	conn, err := pgx.Connect(ctx, cfg.Database.URL)
+	if err != nil {
+		return fmt.Errorf("connect to the demo's database: %w", err)
+	}
+	defer postgres.Close(conn.PgConn())
+
+	if err := createTables(ctx, conn, cfg); err != nil {
+		return err
+	}
 
 	v.step("outbox table " + cfg.Outbox.Table + " and publication " + cfg.Replication.Publication)
 	return show(ctx, o, cfg, conn, v)
 }
 
-func startPostgres(ctx context.Context, v *view) (*localdev.Server, error) {
-	var cfg localdev.Config
-	if err := env.Parse(&cfg); err != nil {
-		return nil, err
-	}
-
-	binaries, err := localdev.Ensure(ctx, cfg, 0, func(p localdev.Progress) { v.progress(p.String()) })
-	if err != nil {
-		return nil, err
-	}
-
-	server, err := localdev.New(ctx, localdev.Options{Binaries: binaries})
-	if err != nil {
-		return nil, err
-	}
-
-	v.step(fmt.Sprintf("%s on 127.0.0.1:%d", binaries, server.Port()))
-	return server, nil
-}
-
 // configure loads the user's settings, so that they can be tried out, with the demo's servers.
-func configure(environ []string, databaseURL, brokers string) (config.Config, error) {
-	vars := env.ToMap(environ)
-	delete(vars, "DATABASE_URL_FILE")
-	vars["DATABASE_URL"] = databaseURL
-	vars["KAFKA_BROKERS"] = brokers
-
-	if vars["LOG_LEVEL"] == "" {
-		vars["LOG_LEVEL"] = "warn" // keep log lines out of the event table
-	}
-
-	var list []string
-	for name, value := range vars {
-		list = append(list, name+"="+value)
-	}
-
-	cfg, _, err := config.Load(list)
+func configure(databaseURL, brokers string) (config.Config, error) {
+	level := cmp.Or(os.Getenv("LOG_LEVEL"), "warn") // keep log lines out of the event table
+	cfg, _, err := config.Load(append(os.Environ(), "DATABASE_URL_FILE=", "DATABASE_URL="+databaseURL, "KAFKA_BROKERS="+brokers, "LOG_LEVEL="+level))
 	return cfg, err
 }
 
-// prepare creates the database with the outbox, and connects to it.
-func prepare(ctx context.Context, cfg config.Config, adminURL string) (*pgx.Conn, error) {
+func createDatabase(ctx context.Context, adminURL string) error {
 	admin, err := pgx.Connect(ctx, adminURL)
 	if err != nil {
-		return nil, fmt.Errorf("connect to the demo's PostgreSQL: %w", err)
+		return fmt.Errorf("connect to the demo's PostgreSQL: %w", err)
 	}
+	defer postgres.Close(admin.PgConn())
 
-	_, err = admin.Exec(ctx, "create database "+database)
-	if err := errors.Join(err, admin.Close(ctx)); err != nil {
-		return nil, fmt.Errorf("create the demo's database: %w", err)
+	if _, err := admin.Exec(ctx, "create database "+database); err != nil {
+		return fmt.Errorf("create the demo's database: %w", err)
 	}
-
-	conn, err := pgx.Connect(ctx, cfg.Database.URL)
-	if err != nil {
-		return nil, fmt.Errorf("connect to the demo's database: %w", err)
-	}
-
-	if err := createTables(ctx, conn, cfg); err != nil {
-		return nil, errors.Join(err, conn.Close(context.WithoutCancel(ctx)))
-	}
-
-	return conn, nil
+	return nil
 }
 
 func createTables(ctx context.Context, conn *pgx.Conn, cfg config.Config) error {
@@ -190,10 +153,10 @@ func show(ctx context.Context, o options, cfg config.Config, conn *pgx.Conn, v *
 	if err != nil {
 		return err
 	}
+	defer watcher.client.Close()
 
 	relay, err := newProcess(cfg, runner.Options{Log: cli.NewLogger(cfg.Log, o.log), Version: o.version})
 	if err != nil {
-		watcher.close()
 		return err
 	}
 
@@ -304,11 +267,8 @@ func checkReady(ctx context.Context, relay *process.Process, conn *pgx.Conn, slo
 	if slot == "" {
 		return nil
 	}
-	return streaming(ctx, conn, slot)
-}
 
-// streaming asks for the state of the walsender, because a slot is also active while it is being created.
-func streaming(ctx context.Context, conn *pgx.Conn, slot string) error {
+	// Ask for the state of the walsender, because a slot is also active while it is being created.
 	var active bool
 	err := conn.QueryRow(ctx, `select exists (select from pg_replication_slots join pg_stat_replication on pid = active_pid
 		where slot_name = $1 and state = 'streaming')`, slot).Scan(&active)
@@ -335,14 +295,8 @@ func slotLag(ctx context.Context, conn *pgx.Conn, slot string) (int64, error) {
 		if err != nil {
 			return 0, fmt.Errorf("read the lag of slot %s: %w", slot, err)
 		}
-		if missing == 0 || time.Now().After(end) {
+		if missing == 0 || time.Now().After(end) || timing.Sleep(ctx, lagPause) != nil {
 			return lag, nil
-		}
-
-		select {
-		case <-ctx.Done():
-			return lag, nil
-		case <-time.After(lagPause):
 		}
 	}
 }
