@@ -75,6 +75,7 @@ func findAbsent(ctx context.Context, o Options, absent *Absent, topics []Topic) 
 		return nil, err
 	}
 
+	a.report.finish()
 	absent.Found = a.report.Rows
 	for _, list := range absent.lists() {
 		absent.Found -= list.n
@@ -122,15 +123,14 @@ func (a *Absent) selectCandidates(ctx context.Context, rd *reader.Reader, m mark
 	a.evidence.trustsXmin = !doubts.Rewritten && !hiddenMarks
 	a.evidence.wrapped = doubts.Wrapped
 
-	hasCreatedAt := rd.Time == rd.Outbox.Columns.CreatedAt
 	newer := h.NewerSQL("t")
-	a.byXmin = a.evidence.trustsXmin && !hasCreatedAt
+	a.byXmin = a.evidence.trustsXmin && !rd.HasCreatedAt()
 	sel.Rank = fmt.Sprintf("case when %s then %s else %d end", newer, h.DistanceSQL("t"), beforeHorizon)
 
 	switch {
 	case a.earlierSince.IsZero():
 		sel.Where = reader.And(newer, sel.Where)
-	case hasCreatedAt:
+	case rd.HasCreatedAt():
 		sel.Where = reader.And(fmt.Sprintf("(%s or t.%s >= %s)", newer, postgres.Ident(rd.Time), rd.TimeLiteral(a.earlierSince)), sel.Where)
 	}
 

@@ -155,25 +155,17 @@ func (m *valueMatch) addOwnRecord(id, key uint64) error {
 
 // run fills m.assigned. It frees the other sorters.
 func (m *valueMatch) run(ctx context.Context) error {
-	err := m.findFirstOwnMark(ctx)
-	m.ownMarks.close()
-	if err == nil {
-		err = m.assignSameKeys(ctx)
+	if err := m.findFirstOwnMark(ctx); err != nil {
+		return err
 	}
-
-	m.sameKey.close()
-	if err == nil {
-		err = m.assignOtherKeys(ctx)
+	if err := m.assignSameKeys(ctx); err != nil {
+		return err
 	}
-
-	m.otherKey.close()
-	return errors.Join(err, m.assigned.finish())
+	return m.assignOtherKeys(ctx)
 }
 
 func (m *valueMatch) findFirstOwnMark(ctx context.Context) error {
-	if err := m.ownMarks.finish(); err != nil {
-		return err
-	}
+	defer m.ownMarks.close()
 
 	a := m.pass.audit
 	entries := m.ownMarks.merge(ctx)
@@ -203,9 +195,7 @@ func (m *valueMatch) assign(row *valueEntry) error {
 type keyCount struct{ rows, records, keyless, newest int64 }
 
 func (m *valueMatch) assignSameKeys(ctx context.Context) error {
-	if err := m.sameKey.finish(); err != nil {
-		return err
-	}
+	defer m.sameKey.close()
 
 	entries := m.sameKey.merge(ctx)
 	for first := entries.peek(); first != nil; first = entries.peek() {
@@ -257,9 +247,7 @@ func (m *valueMatch) count(c *keyCount, next *item[valueEntry]) error {
 }
 
 func (m *valueMatch) assignOtherKeys(ctx context.Context) error {
-	if err := m.otherKey.finish(); err != nil {
-		return err
-	}
+	defer m.otherKey.close()
 
 	entries := m.otherKey.merge(ctx)
 	for first := entries.peek(); first != nil; first = entries.peek() {

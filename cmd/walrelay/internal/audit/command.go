@@ -33,9 +33,8 @@ func (o auditOutput) passes(r *Report) bool {
 
 func Command() *cobra.Command {
 	var since, until cli.TimeFlag
-	var examples int
-	var ignoreValues bool
-	var eventID, aggregateID string
+	var o Options
+	var eventID string
 	var output auditOutput
 	cmd := &cobra.Command{
 		Use:         "audit",
@@ -87,25 +86,25 @@ delivers no records for 30 s, or if a former leader answers for it. It has these
   walrelay audit --json | jq '.missing, .examples.missing'`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			now := time.Now()
 			if until.IsZero() {
-				until.Time = now
+				until.Time = time.Now()
 			}
 
 			switch flags := cmd.Flags(); {
 			case flags.Changed("event-id") && eventID == "":
 				return cli.Usagef("--event-id is empty")
-			case flags.Changed("aggregate-id") && aggregateID == "":
+			case flags.Changed("aggregate-id") && o.AggregateID == "":
 				return cli.Usagef("--aggregate-id is empty")
-			case eventID != "" && (flags.Changed("since") || flags.Changed("until") || aggregateID != ""):
+			case eventID != "" && (flags.Changed("since") || flags.Changed("until") || o.AggregateID != ""):
 				return cli.Usagef("--event-id cannot be combined with --since, --until or --aggregate-id")
 			case !since.Before(until.Time):
 				return cli.Usagef("--since must be before --until")
-			case examples < 0 || examples > 10_000:
+			case o.Examples < 0 || o.Examples > 10_000:
 				return cli.Usagef("--examples must be between 0 and 10000")
 			}
 
-			o := Options{Since: since.Time, Until: until.Time, AggregateID: aggregateID, IgnoreValues: ignoreValues, Examples: examples}
+			o.Since = since.Time
+			o.Until = until.Time
 			if cli.ActsOnFleet(cmd.Context()) {
 				return auditFleet(cmd, o, output)
 			}
@@ -116,13 +115,13 @@ delivers no records for 30 s, or if a former leader answers for it. It has these
 	since.Time = time.Now().Add(-24 * time.Hour)
 	flags := cmd.Flags()
 	flags.StringVar(&eventID, "event-id", "", "report only where the event with this `id` is")
-	flags.StringVar(&aggregateID, "aggregate-id", "", "audit only the rows of the aggregate with this `id`")
+	flags.StringVar(&o.AggregateID, "aggregate-id", "", "audit only the rows of the aggregate with this `id`")
 	flags.Var(&since, "since", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.Lookup("since").DefValue = "24h"
 	flags.Var(&until, "until", "rows created before this `time` (default now)")
-	flags.IntVar(&examples, "examples", 10, "number of `events` to list for each kind of finding")
+	flags.IntVar(&o.Examples, "examples", 10, "number of `events` to list for each kind of finding")
 	flags.BoolVar(&output.strict, "strict", false, "also exit with code 1 if any event is unverified")
-	flags.BoolVar(&ignoreValues, "ignore-values", false, "do not compare values, for payloads that are updated or erased after publishing")
+	flags.BoolVar(&o.IgnoreValues, "ignore-values", false, "do not compare values, for payloads that are updated or erased after publishing")
 	flags.BoolVar(&output.json, "json", false, "print one JSON object")
 	flags.SortFlags = false
 	cli.RefuseRepeats(cmd, "event-id", "aggregate-id")
@@ -150,7 +149,7 @@ func runAudit(cmd *cobra.Command, o Options, eventID string, output auditOutput)
 		return err
 	}
 	if eventID != "" {
-		return auditEvent(ctx, cmd.OutOrStdout(), eventOptions{Options: WithSettings(o, cfg), EventID: eventID}, cfg, output.json)
+		return auditEvent(ctx, cmd.OutOrStdout(), WithSettings(o, cfg), cfg, eventID, output.json)
 	}
 
 	report, err := Run(ctx, WithSettings(o, cfg))
@@ -172,6 +171,23 @@ func runAudit(cmd *cobra.Command, o Options, eventID string, output auditOutput)
 	}
 
 	return errors.Join(err, cli.ExitStatus(output.passes(report)))
+}
+
+// auditEvent answers walrelay audit --event-id.
+func auditEvent(ctx context.Context, out io.Writer, o Options, cfg config.Config, id string, asJSON bool) error {
+	event, err := findEvent(ctx, o, cfg, id)
+	switch {
+	case ctx.Err() != nil:
+		return errAuditInterrupted
+	case err != nil:
+		return err
+	case asJSON:
+		err = printer.IndentedJSON(out, event)
+	default:
+		printEvent(out, event, cli.Program(ctx), cfg.Relay.AfterPublish)
+	}
+
+	return errors.Join(err, cli.ExitStatus(event.State == OnKafka))
 }
 
 func warnOfAuditSettings(ctx context.Context, stderr io.Writer, o Options, cfg config.Config) (string, error) {

@@ -8,14 +8,16 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/cmd/walrelay/internal/reader"
+	"walrelay/config"
 	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/settle"
+	"walrelay/postgres/shard"
 	"walrelay/postgres/slot"
+	"walrelay/relay"
 )
 
 // EventState is the answer to the question where an event is.
@@ -52,26 +54,15 @@ type Event struct {
 	Keeps     bool       `json:"-"` // the table is published with RELAY_AFTER_PUBLISH=keep
 }
 
-// eventOptions select one event. The time range of Options is ignored.
-type eventOptions struct {
-	Options
-	EventID   string
-	BlockKeys bool          // RELAY_POISON_SCOPE=key
-	Slots     []*slot.Names // one for each shard
-}
-
-// errInvalidID means that a value is invalid for the type of the event id column.
-var errInvalidID = errors.New("--event-id")
-
 // confirmWait is how long a healthy slot may take to confirm the end of the WAL.
 const confirmWait = 20 * time.Second
 
 // findEvent reports where an event is. It needs Kafka only if PostgreSQL does not show that the event is
-// unpublished, so it also works while Kafka is unavailable.
-func findEvent(ctx context.Context, o eventOptions) (*Event, error) {
+// unpublished, so it also works while Kafka is unavailable. It ignores the time range of o.
+func findEvent(ctx context.Context, o Options, cfg config.Config, id string) (*Event, error) {
 	defer o.Line.Clear()
 
-	a, err := newAudit(o.Options)
+	a, err := newAudit(o)
 	if err != nil {
 		return nil, err
 	}
@@ -87,15 +78,15 @@ func findEvent(ctx context.Context, o eventOptions) (*Event, error) {
 		return nil, err
 	}
 
-	f := &finder{audit: a, options: o, table: rd, event: Event{Table: a.outbox.Table.String(), EventID: o.EventID, Keeps: a.marks.keeps}}
+	f := &finder{audit: a, cfg: cfg, table: rd, event: Event{Table: a.outbox.Table.String(), EventID: id, Keeps: a.marks.keeps}}
 	return &f.event, f.run(ctx)
 }
 
 type finder struct {
-	audit   *audit
-	options eventOptions
-	table   *reader.Reader
-	event   Event
+	audit *audit
+	cfg   config.Config
+	table *reader.Reader
+	event Event
 }
 
 // eventRow is the state of the event's row.
@@ -106,10 +97,9 @@ type eventRow struct {
 
 func (f *finder) run(ctx context.Context) error {
 	column, typ, operators := f.table.EventKey()
-	id := postgres.Literal(f.options.EventID) + "::" + typ
-	_, err := postgres.QuerySimple(ctx, f.table.Conn.PgConn(), "/* walrelay:value */ select "+id)
-	if pg, _ := errors.AsType[*pgconn.PgError](err); postgres.IsInvalidValue(err) {
-		return fmt.Errorf("%w: %s", errInvalidID, pg.Message)
+	id := postgres.Literal(f.event.EventID) + "::" + typ
+	if err := f.table.CheckValue(ctx, "event-id", id); err != nil {
+		return err
 	}
 
 	where := operators.Equal("t."+column, id)
@@ -172,7 +162,7 @@ select count(*) over (), t.%[1]s::text, %[2]s, (%[3]s) is true, (%[4]s) is true,
 	if errors.Is(err, pgx.ErrNoRows) {
 		return row, nil
 	}
-	if micros != 0 && micros != reader.NoTime && (rd.Time == rd.Outbox.Columns.CreatedAt || f.audit.marks.dates(micros)) {
+	if micros != 0 && micros != reader.NoTime && (rd.HasCreatedAt() || f.audit.marks.dates(micros)) {
 		f.event.At = time.UnixMicro(micros).UTC()
 	}
 	if row.count > 1 {
@@ -184,7 +174,7 @@ select count(*) over (), t.%[1]s::text, %[2]s, (%[3]s) is true, (%[4]s) is true,
 
 // readDeadLetter reports whether the event has an open or discarded dead letter.
 func (f *finder) readDeadLetter(ctx context.Context) (unpublished bool, err error) {
-	found, err := deadletter.For(f.table.Outbox).Find(ctx, f.table.Conn, f.table.Server, f.options.EventID, f.options.BlockKeys)
+	found, err := deadletter.For(f.table.Outbox).Find(ctx, f.table.Conn, f.table.Server, f.event.EventID, f.cfg.Relay.PoisonScope == relay.KeyScope)
 	e := &f.event
 	open := found.Open
 	switch {
@@ -301,7 +291,7 @@ func (f *finder) searchKept(ctx context.Context, where string) error {
 
 	before.Topic = f.event.Topic
 	f.event = before
-	f.options.Line.Set("waiting for the slot", true)
+	f.audit.o.Line.Set("waiting for the slot", true)
 
 	passed, err := f.awaitSlots(ctx)
 	if err != nil {
@@ -334,7 +324,8 @@ func (f *finder) awaitSlots(ctx context.Context) (passed bool, err error) {
 	}
 
 	deadline := time.Now().Add(confirmWait)
-	for _, names := range f.options.Slots {
+	for _, id := range shard.All(f.cfg.Relay.Shards) {
+		names := slot.NewShardNames(f.cfg.Replication.Slot, f.cfg.Replication.Publication, id)
 		if err := names.Resolve(ctx, f.table.Conn, f.table.Outbox.Table); err != nil {
 			return false, err
 		}

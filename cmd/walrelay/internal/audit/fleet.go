@@ -98,14 +98,9 @@ func (s *auditSummary) add(name string, r *Report) {
 	}
 
 	t.Limits = slices.DeleteFunc(t.Limits, func(limit string) bool { return !slices.Contains(r.Limits, limit) })
-	t.Rows += r.Rows
-	t.Found += r.Found
-	t.Missing += r.Missing
-	t.Mismatched += r.Mismatched
+	t.add(r.Counts)
 	t.Unroutable += r.Unroutable
 	t.Unverified += r.Unverified
-	t.Repeated += r.Repeated
-	t.OutOfOrder += r.OutOfOrder
 	t.Unpublished += r.Unpublished - r.Excluded
 	if r.Excluded > 0 {
 		s.excluded[r.PendingIf] += r.Excluded

@@ -6,7 +6,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/postgres"
-	tableshard "walrelay/postgres/shard"
+	"walrelay/postgres/shard"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 )
@@ -25,7 +25,7 @@ func publishedBefore(ctx context.Context, rd *reader.Reader) (time.Time, error) 
 		return before, err
 	}
 
-	for _, id := range tableshard.All(sharding.Count) {
+	for _, id := range shard.All(sharding.Count) {
 		record, gap, err := states.Shard(id).ReadSlot(ctx, rd.Conn)
 		if postgres.IsUnreadable(err) {
 			return before, nil
@@ -48,11 +48,7 @@ func publishedBefore(ctx context.Context, rd *reader.Reader) (time.Time, error) 
 
 // slotLost reports whether the recorded slot is gone, invalidated or replaced, which no relay may have noticed yet.
 func slotLost(ctx context.Context, rd *reader.Reader, record state.SlotRecord) (bool, error) {
-	var standby bool // it need not have the slot
-	if err := rd.Conn.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&standby); err != nil {
-		return false, err
-	}
-	if standby || record.Slot == "" {
+	if rd.Server.Standby || record.Slot == "" { // a standby need not have the slot
 		return false, nil
 	}
 	s, found, err := slot.Find(ctx, rd.Conn, record.Slot)

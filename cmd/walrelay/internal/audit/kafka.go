@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
 
 	"walrelay/sink"
 	"walrelay/sink/seeds"
@@ -50,23 +49,24 @@ func (p *pass) readKafka(ctx context.Context) error {
 		return nil
 	}
 
-	c, err := p.connect()
+	client, err := newClient(p.audit.o.Kafka, p.audit.o.Log)
 	if err != nil {
 		return err
 	}
-	defer c.client.Close()
+	defer client.Close()
+
+	c := &consumer{pass: p, client: client, admin: kadm.NewClient(client), fetchBytes: minFetchBytes}
+	for _, t := range p.audit.report.Topics {
+		c.names = append(c.names, t.Topic)
+	}
 
 	if err := c.locate(ctx); err != nil {
 		return c.explain(err)
 	}
 
-	progressCtx, stopProgress := context.WithCancel(ctx)
-	var group errgroup.Group
-	group.Go(func() error { p.audit.o.Line.Follow(progressCtx, c.total, c.read.Load); return nil })
+	stopProgress := p.audit.o.Line.Follow(c.total, c.read.Load)
 	err = c.consume(ctx)
 	stopProgress()
-
-	err = errors.Join(err, group.Wait())
 	if err != nil {
 		return explainDenial(err) // the brokers have answered, so the connection settings are right
 	}
@@ -119,19 +119,6 @@ func newClient(kafka sink.Config, log *slog.Logger) (*kgo.Client, error) {
 	return client, nil
 }
 
-func (p *pass) connect() (*consumer, error) {
-	client, err := newClient(p.audit.o.Kafka, p.audit.o.Log)
-	if err != nil {
-		return nil, err
-	}
-
-	c := &consumer{pass: p, client: client, admin: kadm.NewClient(client), fetchBytes: minFetchBytes}
-	for _, t := range p.audit.report.Topics {
-		c.names = append(c.names, t.Topic)
-	}
-	return c, nil
-}
-
 // explain appends the fix to a Kafka error, if one is known.
 func (c *consumer) explain(err error) error {
 	if fix, _ := c.pass.audit.o.Kafka.Explain(err); fix != "" {
@@ -149,15 +136,16 @@ func explainDenial(err error) error {
 
 // locate finds the partitions, the offsets to read, and each topic's cleanup policy.
 func (c *consumer) locate(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.pass.audit.locateTimeout)
+	a := c.pass.audit
+	ctx, cancel := context.WithTimeout(ctx, a.locateTimeout)
 	defer cancel()
 
-	since := c.pass.audit.o.Since.UnixMilli() - clockSkew
-	if !c.pass.audit.rangeIsCreatedAt() {
+	since := a.o.Since.UnixMilli() - clockSkew
+	if !a.rangeIsCreatedAt() {
 		since -= markDelay
 	}
 
-	unordered := c.pass.audit.o.Router.Timestamp != "" && c.pass.audit.o.Router.Timestamp != c.pass.audit.report.RangeColumn
+	unordered := a.o.Router.Timestamp != "" && a.o.Router.Timestamp != a.report.RangeColumn
 	if unordered {
 		since = 0
 	}
@@ -176,19 +164,19 @@ func (c *consumer) locate(ctx context.Context) error {
 	c.pass.topics = make([]topicLog, len(c.names))
 	for i, name := range c.names {
 		if err := ends[name][-1].Err; len(ends[name]) == 0 || errors.Is(err, kerr.UnknownTopicOrPartition) {
-			c.pass.audit.report.Topics[i].absent = true
+			a.report.Topics[i].absent = true
 			continue
 		} else if err != nil {
 			return fmt.Errorf("topic %s: %w", name, err)
 		}
 
 		t := &c.pass.topics[i]
-		*t = topicLog{policy: unknownPolicy(), unordered: unordered, partitioner: c.pass.audit.o.Kafka.Partitioner}
+		*t = topicLog{policy: unknownPolicy(), unordered: unordered, partitioner: a.o.Kafka.Partitioner}
 
 		if config, err := configs.On(name, nil); err == nil && config.Err == nil {
 			t.policy = parsePolicy(config.Configs)
 		} else {
-			c.pass.audit.report.Topics[i].configUnreadable = true
+			a.report.Topics[i].configUnreadable = true
 		}
 
 		for n := range int32(len(ends[name])) {

@@ -76,10 +76,6 @@ func (p *pass) addAbsent(ctx context.Context, row *rowEntry) error {
 
 // checkKeys walks the history of each key, to check its order and to classify its absent rows.
 func (p *pass) checkKeys(ctx context.Context) error {
-	if err := p.byKey.finish(); err != nil {
-		return err
-	}
-
 	entries := p.byKey.merge(ctx)
 	newest := make([]item[keyEntry], len(p.partitions)) // the latest in-order event of each partition
 	key := uint64(noKey)

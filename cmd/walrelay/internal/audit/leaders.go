@@ -50,12 +50,18 @@ func (c *consumer) newestLeaderEpochs(ctx context.Context) (map[topicPartition]i
 	views := make([]*kmsg.MetadataResponse, len(cluster.Brokers))
 	var group sync.WaitGroup
 	for i, broker := range cluster.Brokers {
-		group.Go(func() { views[i] = c.metadataOf(ctx, broker.NodeID) })
+		group.Go(func() {
+			views[i], _ = kafkameta.Request(c.names...).RequestWith(ctx, c.client.Broker(int(broker.NodeID)))
+		}) // nil after an error
 	}
 	group.Wait()
 
 	epochs := make(map[topicPartition]int32)
 	for _, view := range views {
+		if view == nil {
+			continue
+		}
+
 		for _, topic := range view.Topics {
 			if topic.Topic == nil {
 				continue
@@ -68,13 +74,4 @@ func (c *consumer) newestLeaderEpochs(ctx context.Context) (map[topicPartition]i
 		}
 	}
 	return epochs, nil
-}
-
-// metadataOf returns what one broker knows about the audited topics, which is nothing if it does not answer.
-func (c *consumer) metadataOf(ctx context.Context, broker int32) *kmsg.MetadataResponse {
-	response, err := kafkameta.Request(c.names...).RequestWith(ctx, c.client.Broker(int(broker)))
-	if err != nil {
-		return kmsg.NewPtrMetadataResponse()
-	}
-	return response
 }

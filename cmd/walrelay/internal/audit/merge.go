@@ -29,7 +29,8 @@ type merger[T any] struct {
 }
 
 func (s *sorter[T]) merge(ctx context.Context) *merger[T] {
-	m := &merger[T]{ctx: ctx, file: &s.file, cursors: []cursor[T]{{items: s.run}}}
+	err := s.finish()
+	m := &merger[T]{ctx: ctx, file: &s.file, cursors: []cursor[T]{{items: s.run}}, err: err}
 	var start int64
 	for _, end := range s.ends {
 		m.cursors = append(m.cursors, cursor[T]{items: make([]item[T], 0, max(16, mergeItems/len(s.ends))), next: start, end: end})

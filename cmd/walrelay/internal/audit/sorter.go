@@ -30,6 +30,7 @@ type sorter[T any] struct {
 	run, scratch []item[T]
 	file         tempFile
 	ends         []int64 // the file offset at which each run ends
+	finished     bool
 }
 
 func (s *sorter[T]) add(key sortKey, entry T) error {
@@ -109,15 +110,18 @@ func (s *sorter[T]) spill() error {
 	return nil
 }
 
-// finish sorts the last run and frees the buffers. Call it after the last add and before merge.
+// finish sorts the last run and frees the buffers. Nothing may be added afterwards. Call it only to free them before merge does.
 func (s *sorter[T]) finish() (err error) {
-	if len(s.ends) == 0 {
+	switch {
+	case s.finished:
+	case len(s.ends) == 0:
 		s.sortRun()
-	} else {
+	default:
 		err = s.spill()
 		s.run = nil
 	}
 
+	s.finished = true
 	s.scratch = nil
 	return err
 }

@@ -44,7 +44,7 @@ func (p *pass) readTable(ctx context.Context) error {
 	p.audit.report.RangeColumn = rd.Time
 	p.audit.report.UnauditedPrefix = rd.MessagePrefix
 
-	s := tableScan{pass: p, integerIDs: rd.Server.Model.HasIntegerID(), topicIndex: map[string]int32{}, printed: time.Now()}
+	s := tableScan{audit: p.audit, pass: p, integerIDs: rd.Server.Model.HasIntegerID(), topicIndex: map[string]int32{}, printed: time.Now()}
 	for i, topic := range p.audit.report.Topics {
 		s.topicIndex[topic.Topic] = int32(i)
 	}
@@ -84,11 +84,10 @@ func (a *audit) selectRows(ctx context.Context, rd *reader.Reader) (sel reader.S
 	}
 
 	since := a.o.Since
-	hasCreatedAt := rd.Time == rd.Outbox.Columns.CreatedAt
-	if rd.Time == "" || !hasCreatedAt && a.marks.keeps {
+	if rd.Time == "" || !rd.HasCreatedAt() && a.marks.keeps {
 		return sel, rd.NoTimeColumnError()
 	}
-	if !hasCreatedAt && !a.marks.since.Before(since) {
+	if !rd.HasCreatedAt() && !a.marks.since.Before(since) {
 		since = a.marks.since.Add(time.Microsecond)
 	}
 
@@ -168,6 +167,7 @@ func (a *audit) keptRows(ctx context.Context, rd *reader.Reader) (string, error)
 
 // tableScan routes rows as the relay does, reusing its buffers.
 type tableScan struct {
+	audit      *audit
 	pass       *pass
 	integerIDs bool
 	topicIndex map[string]int32
@@ -185,13 +185,13 @@ func (s *tableScan) showProgress(rows int) {
 	if due {
 		s.printed = time.Now()
 	}
-	s.pass.audit.o.Line.Set(fmt.Sprintf("%d rows read", s.scanned), due)
+	s.audit.o.Line.Set(fmt.Sprintf("%d rows read", s.scanned), due)
 }
 
 func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
-	if !s.pass.audit.marks.dates(row.PublishedAt) {
+	if !s.audit.marks.dates(row.PublishedAt) {
 		row.PublishedAt = reader.NoTime
-		if !s.pass.audit.rangeIsCreatedAt() {
+		if !s.audit.rangeIsCreatedAt() {
 			row.At = reader.NoTime
 		}
 	}
@@ -200,7 +200,7 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 		return s.addEarlier(row)
 	}
 
-	if s.pass.audit.byValue && row.Rank != notOurs && (row.Rank == notAudited || !row.Published) {
+	if s.audit.byValue && row.Rank != notOurs && (row.Rank == notAudited || !row.Published) {
 		if err := s.addOther(row); err != nil {
 			return err
 		}
@@ -209,11 +209,11 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 		}
 	}
 
-	if absent := s.pass.audit.absent; absent != nil {
+	if absent := s.audit.absent; absent != nil {
 		absent.observe(row.At)
 	}
 
-	if row.Published && !row.Undecodable && s.pass.audit.router.Route(row.Event, &s.routed) == nil {
+	if row.Published && s.route(row) {
 		return s.add(ctx, row, &s.routed)
 	}
 
@@ -221,21 +221,20 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 	case s.pass.shard.index != 0:
 		// Every shard's pass scans all rows, so count unpublished and unroutable ones only in the first.
 	case row.Published:
-		s.pass.audit.report.Rows++
-		s.pass.audit.report.Unroutable++
-		l := s.label(row, &router.Record{Key: s.pass.audit.router.Key(row.Event)})
-		if list := &s.pass.audit.report.Examples.Unroutable; s.pass.audit.wantsExample(*list) {
+		s.audit.report.Unroutable++
+		l := s.label(row, &router.Record{Key: s.audit.router.Key(row.Event)})
+		if list := &s.audit.report.Examples.Unroutable; s.audit.wantsExample(*list) {
 			*list = append(*list, l.example(Example{At: l.time()}))
 		}
-		return s.pass.audit.absent.add(&l, "", noCause)
+		return s.audit.absent.add(&l, "", noCause)
 	default:
-		s.pass.audit.report.Unpublished++
+		s.audit.report.Unpublished++
 		if row.Excluded {
-			s.pass.audit.report.Excluded++
+			s.audit.report.Excluded++
 		}
-		if list := &s.pass.audit.report.Examples.Unpublished; s.pass.audit.o.AggregateID != "" && s.pass.audit.wantsExample(*list) {
-			l := s.label(row, &router.Record{Key: s.pass.audit.router.Key(row.Event)})
-			*list = append(*list, l.example(Example{Topic: s.pass.audit.router.Known(row.Event), At: l.time()}))
+		if list := &s.audit.report.Examples.Unpublished; s.audit.o.AggregateID != "" && s.audit.wantsExample(*list) {
+			l := s.label(row, &router.Record{Key: s.audit.router.Key(row.Event)})
+			*list = append(*list, l.example(Example{Topic: s.audit.router.Known(row.Event), At: l.time()}))
 		}
 	}
 
@@ -245,14 +244,14 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record) (err error) {
 	topic, known := s.topicIndex[rec.Topic]
 	if !known {
-		topic = int32(len(s.pass.audit.report.Topics))
+		topic = int32(len(s.audit.report.Topics))
 		s.topicIndex[rec.Topic] = topic
-		s.pass.audit.report.Topics = append(s.pass.audit.report.Topics, Topic{Topic: rec.Topic})
+		s.audit.report.Topics = append(s.audit.report.Topics, Topic{Topic: rec.Topic})
 	}
 
 	entry := rowEntry{key: hashKey(rec.Key), rank: s.rank(row), topic: topic, partition: anyPartition}
-	fingerprint := s.pass.audit.fingerprint(s.identify(rec).ID, entry.key, rec.Value, s.pass.audit.usesRegistry())
-	if only := s.pass.audit.only; only != nil {
+	fingerprint := s.audit.fingerprint(s.identify(rec).ID, entry.key, rec.Value, s.audit.usesRegistry())
+	if only := s.audit.only; only != nil {
 		only.id = fingerprint.hash
 		only.key = entry.key
 	}
@@ -260,15 +259,14 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 		return nil
 	}
 
-	s.pass.audit.report.Rows++
-	s.pass.audit.report.Topics[topic].Rows++
+	s.audit.report.Topics[topic].Rows++
 	if rec.Placed {
 		entry.partition = rec.Partition
 	}
 
 	l := s.label(row, rec)
-	if s.pass.audit.reencoder != nil {
-		s.pass.audit.reencoder.keepPayload(ctx, &l, rec)
+	if s.audit.reencoder != nil {
+		s.audit.reencoder.keepPayload(ctx, &l, rec)
 	}
 
 	entry.label, err = s.pass.labels.add(&l)
@@ -276,7 +274,7 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 		return err
 	}
 
-	if s.pass.audit.byValue {
+	if s.audit.byValue {
 		if err := s.pass.values.addAuditedRow(rec.Topic, &entry, rec.Value, fingerprint.hash, &l, row.PublishedAt); err != nil {
 			return err
 		}
@@ -287,13 +285,13 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 
 // addEarlier adds a row that precedes the horizon of a recovery, if its topic is that of a candidate.
 func (s *tableScan) addEarlier(row *reader.Row) error {
-	if row.Undecodable || s.pass.audit.router.Route(row.Event, &s.routed) != nil {
+	if !s.route(row) {
 		return nil
 	}
 
 	topic, known := s.topicIndex[s.routed.Topic]
 	entry := rowEntry{key: hashKey(s.routed.Key), label: noLabel, rank: s.rank(row), topic: topic}
-	fingerprint := s.pass.audit.fingerprint(s.identify(&s.routed).ID, entry.key, nil, false)
+	fingerprint := s.audit.fingerprint(s.identify(&s.routed).ID, entry.key, nil, false)
 	if !known || !s.pass.shard.contains(entry.key, fingerprint.hash) {
 		return nil
 	}
@@ -302,7 +300,7 @@ func (s *tableScan) addEarlier(row *reader.Row) error {
 
 // addOther adds a row that is not audited, so that its record is not taken for that of another row.
 func (s *tableScan) addOther(row *reader.Row) error {
-	if row.Undecodable || s.pass.audit.router.Route(row.Event, &s.routed) != nil {
+	if !s.route(row) {
 		return nil
 	}
 
@@ -312,7 +310,7 @@ func (s *tableScan) addOther(row *reader.Row) error {
 	}
 
 	if row.Published {
-		id := s.pass.audit.fingerprint(s.identify(&s.routed).ID, key, nil, false).hash
+		id := s.audit.fingerprint(s.identify(&s.routed).ID, key, nil, false).hash
 		if err := s.pass.values.addMark(id, key, rowMark{at: row.PublishedAt, rank: s.rank(row)}); err != nil {
 			return err
 		}
@@ -321,11 +319,16 @@ func (s *tableScan) addOther(row *reader.Row) error {
 	return s.pass.values.add(s.routed.Topic, key, s.routed.Value, valueOfOtherRow, valueEntry{})
 }
 
+// route fills s.routed, and reports whether the row has a record.
+func (s *tableScan) route(row *reader.Row) bool {
+	return !row.Undecodable && s.audit.router.Route(row.Event, &s.routed) == nil
+}
+
 func (s *tableScan) rank(row *reader.Row) int64 {
 	switch {
 	case s.integerIDs:
 		return row.Event.RowID
-	case s.pass.audit.ranksByXmin():
+	case s.audit.ranksByXmin():
 		return row.Rank
 	}
 	return row.At
@@ -339,9 +342,9 @@ func (s *tableScan) identify(rec *router.Record) identity.Identity {
 		s.expected.Headers = append(s.expected.Headers, kgo.RecordHeader(h))
 	}
 
-	id := s.pass.audit.format.Read(&s.expected)
-	if s.pass.audit.source == nil {
-		s.pass.audit.source = bytes.Clone(id.Source)
+	id := s.audit.format.Read(&s.expected)
+	if s.audit.source == nil {
+		s.audit.source = bytes.Clone(id.Source)
 	}
 	return id
 }
@@ -352,7 +355,7 @@ func (s *tableScan) label(row *reader.Row, rec *router.Record) label {
 		s.eventID = row.Event.ID.Append(s.eventID[:0])
 		l.eventID = s.eventID
 	}
-	if s.pass.audit.rangeIsCreatedAt() && row.At != reader.NoTime {
+	if s.audit.rangeIsCreatedAt() && row.At != reader.NoTime {
 		l.timestamp = l.created
 	}
 
@@ -361,8 +364,8 @@ func (s *tableScan) label(row *reader.Row, rec *router.Record) label {
 		l.timestamp = rec.Timestamp.UnixMilli()
 	case row.PublishedAt != reader.NoTime:
 		l.timestamp = max(l.timestamp, row.PublishedAt/1000-markDelay)
-	case l.timestamp == 0 && s.pass.audit.absent != nil && s.pass.audit.absent.evidence.trustsXmin:
-		l.timestamp = s.pass.audit.absent.evidence.horizon
+	case l.timestamp == 0 && s.audit.absent != nil && s.audit.absent.evidence.trustsXmin:
+		l.timestamp = s.audit.absent.evidence.horizon
 	}
 
 	return l

@@ -71,9 +71,6 @@ func WithFleet(cmd *cobra.Command, optional []string, do func(f *fleet.Fleet, li
 	}
 }
 
-// WithoutKafka lists the settings that a command does not need if it only uses PostgreSQL.
-func WithoutKafka() []string { return []string{"KAFKA_BROKERS"} }
-
 // TableProgram returns the start of a suggested command for any one table of the fleet.
 func TableProgram(f *fleet.Fleet) string {
 	return "walrelay --pipeline " + f.Template.TablePipeline("SCHEMA.TABLE")

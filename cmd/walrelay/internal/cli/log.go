@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -24,21 +25,23 @@ func NewAdjustableLogger(cfg config.Log, w io.Writer) (*slog.Logger, *slog.Level
 	level := new(slog.LevelVar)
 	level.Set(cfg.Level)
 
-	o := &slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr { return formatSQL(formatDuration(groups, a)) }}
+	o := &slog.HandlerOptions{Level: level, ReplaceAttr: formatAttr}
 	if cfg.Format == "json" {
 		return slog.New(slog.NewJSONHandler(w, o)), level
 	}
 	return slog.New(slog.NewTextHandler(w, o)), level
 }
 
-// formatSQL removes the line breaks and quotes that a log would escape in SQL.
-func formatSQL(a slog.Attr) slog.Attr {
-	if a.Value.Kind() == slog.KindString {
-		return slog.String(a.Key, postgres.LogSQL(a.Value.String()))
-	}
-
-	if err, ok := a.Value.Any().(error); ok {
-		return slog.String(a.Key, postgres.LogSQL(err.Error()))
+// formatAttr makes JSON logs show "1.5s" instead of 1500000000, and removes the line breaks and quotes that a log would
+// escape in SQL.
+func formatAttr(_ []string, a slog.Attr) slog.Attr {
+	switch value := a.Value.Any().(type) {
+	case time.Duration:
+		return slog.String(a.Key, value.String())
+	case string:
+		return slog.String(a.Key, postgres.LogSQL(value))
+	case error:
+		return slog.String(a.Key, postgres.LogSQL(value.Error()))
 	}
 	return a
 }
@@ -91,8 +94,7 @@ func errorOutput(cmd *cobra.Command, environ []string, stderr io.Writer) io.Writ
 		return stderr
 	}
 
-	log, _ := NewAdjustableLogger(config.Log{Format: "json"}, stderr)
-	return logWriter{log}
+	return logWriter{NewLogger(config.Log{Format: "json"}, stderr)}
 }
 
 // logWriter logs each line written to it as an error. SQL stays in the entry that introduces it.
@@ -125,12 +127,4 @@ func (l logWriter) Write(text []byte) (int, error) {
 func NewLogger(cfg config.Log, w io.Writer) *slog.Logger {
 	log, _ := NewAdjustableLogger(cfg, w)
 	return log
-}
-
-// formatDuration makes JSON logs show "1.5s" instead of 1500000000.
-func formatDuration(_ []string, a slog.Attr) slog.Attr {
-	if a.Value.Kind() == slog.KindDuration {
-		a.Value = slog.StringValue(a.Value.Duration().String())
-	}
-	return a
 }

@@ -46,7 +46,7 @@ all problems. Secrets are never printed. Use "walrelay doctor" to check the serv
 			case check:
 				return checkConfig(cmd.OutOrStdout(), cmd.ErrOrStderr())
 			case len(found) == 0:
-				return &cli.UsageError{Err: fmt.Errorf(`no variable matches %q: try a shorter word, or "walrelay config" for all of them`, search)}
+				return cli.Usagef(`no variable matches %q: try a shorter word, or "walrelay config" for all of them`, search)
 			case asJSON:
 				return listJSON(cmd.OutOrStdout(), found)
 			}

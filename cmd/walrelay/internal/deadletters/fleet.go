@@ -26,7 +26,7 @@ func (f *deadLetterFlags) listFleet(cmd *cobra.Command) error {
 
 	return f.WithFleet(cmd, func(all *fleet.Fleet, line *progress.Line) (err error) {
 		lists := make(map[string]deadLetterList)
-		list := func(admin *deadletter.Admin) (deadLetterList, error) { return f.list(ctx, admin) }
+		list := func(admin *deadletter.Admin, _ config.Pipeline) (deadLetterList, error) { return f.list(ctx, admin) }
 		requests.EachAdmin(ctx, &f.Session, all, all.Tables, list, func(p config.Pipeline, l deadLetterList) { lists[p.Name] = l })
 		line.Clear()
 

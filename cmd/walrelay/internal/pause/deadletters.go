@@ -8,6 +8,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/fleet"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/requests"
 	"walrelay/config"
 	"walrelay/postgres/deadletter"
 	"walrelay/runner/supervisor"
@@ -29,11 +30,7 @@ func describeDeadLetters(ctx context.Context, admin *deadletter.Admin, cfg confi
 }
 
 func (f *flags) printFleetDeadLetters(ctx context.Context, w io.Writer, all *fleet.Fleet, tables []config.Pipeline) {
-	fleet.Run(ctx, all, tables, func(p config.Pipeline) (text string, err error) {
-		err = f.WithAdmin(ctx, p.Config, func(admin *deadletter.Admin) (err error) {
-			text, err = describeDeadLetters(ctx, admin, p.Config, supervisor.Program(p.Name))
-			return err
-		})
-		return text, err
+	requests.EachAdmin(ctx, &f.Session, all, tables, func(admin *deadletter.Admin, p config.Pipeline) (string, error) {
+		return describeDeadLetters(ctx, admin, p.Config, supervisor.Program(p.Name))
 	}, func(_ config.Pipeline, text string) { fmt.Fprint(w, text) })
 }

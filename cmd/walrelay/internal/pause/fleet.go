@@ -37,7 +37,7 @@ func (f *flags) pauseFleet(cmd *cobra.Command, topics []string) error {
 		}
 
 		var stored, already []config.Pipeline
-		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin) (state.Pause, error) {
+		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin, _ config.Pipeline) (state.Pause, error) {
 			before, err := admin.Pause(ctx)
 			if err != nil {
 				return before, err
@@ -90,7 +90,7 @@ func (f *flags) resumeFleet(cmd *cobra.Command, topics []string) error {
 
 		var stored, firstStarts []config.Pipeline
 		pausedTopics := make(map[string]time.Time)
-		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin) (before found, err error) {
+		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin, _ config.Pipeline) (before found, err error) {
 			before.Pause, err = admin.Pause(ctx)
 			if err != nil {
 				return before, err
@@ -170,7 +170,7 @@ func (f *flags) awaitFleet(ctx context.Context, all *fleet.Fleet, stored []confi
 // The relay publishes them for all tables meanwhile, so the tables share an explicit time limit.
 func (f *flags) awaitPausedRows(ctx context.Context, all *fleet.Fleet, tables []config.Pipeline, topics []string) (left int) {
 	deadline := time.Now().Add(f.Wait)
-	requests.EachAdmin(ctx, &f.Session, all, tables, func(admin *deadletter.Admin) (int, error) {
+	requests.EachAdmin(ctx, &f.Session, all, tables, func(admin *deadletter.Admin, _ config.Pipeline) (int, error) {
 		rows, err := admin.Select(ctx, pausedRows(topics...))
 		if err != nil {
 			return 0, err
@@ -196,16 +196,17 @@ func (f *flags) printFleetPause(cmd *cobra.Command) error {
 	return f.WithFleet(cmd, func(all *fleet.Fleet, line *progress.Line) error {
 		var rows, unacknowledged []string
 		paused := 0
-		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin) (pauseStatus, error) { return readPause(ctx, admin) },
-			func(p config.Pipeline, s pauseStatus) {
-				for _, row := range s.rows {
-					rows = append(rows, printer.Escape(p.Name)+"\t"+row)
-				}
-				paused += min(1, len(s.rows))
-				if s.unacknowledged {
-					unacknowledged = append(unacknowledged, p.Name)
-				}
-			})
+		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin, _ config.Pipeline) (pauseStatus, error) {
+			return readPause(ctx, admin)
+		}, func(p config.Pipeline, s pauseStatus) {
+			for _, row := range s.rows {
+				rows = append(rows, printer.Escape(p.Name)+"\t"+row)
+			}
+			paused += min(1, len(s.rows))
+			if s.unacknowledged {
+				unacknowledged = append(unacknowledged, p.Name)
+			}
+		})
 
 		line.Clear()
 		if err := printer.Table(out, "PIPELINE\t"+pauseHeader, rows); err != nil {

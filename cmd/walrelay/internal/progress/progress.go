@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"walrelay/internal/timing"
 )
 
 // Line is a progress line. On a terminal it is redrawn in place; otherwise it is printed
@@ -68,24 +70,22 @@ const (
 	samplesPerLine = 10 * time.Second / sampleInterval // if the output is not a terminal
 )
 
-// Follow shows the progress until ctx is done.
-func (l *Line) Follow(ctx context.Context, total int64, done func() int64) {
-	defer l.Clear()
-
-	tick := time.NewTicker(sampleInterval)
-	defer tick.Stop()
-
-	var m Meter
+// Follow shows the progress until stop is called.
+func (l *Line) Follow(total int64, done func() int64) (stop func()) {
+	var m meter
 	m.sample(time.Now(), done())
 
-	for n := 1; ; n++ {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-tick.C:
-			m.sample(now, done())
-			l.Set(l.bar(done(), total)+m.describe(total), n%int(samplesPerLine) == 0)
-		}
+	samples := 0
+	_, stopSampling := timing.Every(context.Background(), sampleInterval, func(context.Context) error {
+		samples++
+		m.sample(time.Now(), done())
+		l.Set(l.bar(done(), total)+m.describe(total), samples%int(samplesPerLine) == 0)
+		return nil
+	})
+
+	return func() {
+		_ = stopSampling() // a sample cannot fail
+		l.Clear()
 	}
 }
 
@@ -99,8 +99,8 @@ func (l *Line) bar(done, total int64) string {
 	return "[" + strings.Repeat("#", filled) + strings.Repeat(".", width-filled) + "] "
 }
 
-// Meter computes a rate over a sliding window of samples.
-type Meter struct{ samples []sample }
+// meter computes a rate over a sliding window of samples.
+type meter struct{ samples []sample }
 
 type sample struct {
 	at   time.Time
@@ -110,14 +110,14 @@ type sample struct {
 // maxSamples covers five seconds.
 const maxSamples = int(5*time.Second/sampleInterval) + 1
 
-func (m *Meter) sample(at time.Time, done int64) {
+func (m *meter) sample(at time.Time, done int64) {
 	if len(m.samples) == maxSamples {
 		m.samples = append(m.samples[:0], m.samples[1:]...)
 	}
 	m.samples = append(m.samples, sample{at, done})
 }
 
-func (m *Meter) describe(total int64) string {
+func (m *meter) describe(total int64) string {
 	first, last := m.samples[0], m.samples[len(m.samples)-1]
 	text := fmt.Sprintf("%d of %d events (%d %%)", last.done, total, 100*last.done/max(total, 1))
 	rate := float64(last.done-first.done) / max(last.at.Sub(first.at).Seconds(), 1e-9)

@@ -6,7 +6,7 @@ import (
 )
 
 func TestProgress(t *testing.T) {
-	var m Meter
+	var m meter
 	at := time.Unix(1000, 0)
 	for i := range 100 { // 50 per second, then 500
 		done := int64(10 * i)

@@ -3,22 +3,22 @@ package reader
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/decoder"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
-
-// closeTimeout bounds a graceful close of the connection.
-const closeTimeout = time.Second
 
 // Reader reads an outbox on its own read-only connection. It is used by one goroutine.
 type Reader struct {
@@ -134,6 +134,15 @@ func (r *Reader) EventKey() (column, typ string, operators searchpath.Operators)
 	return r.ID, r.IDType(), r.IDOperators()
 }
 
+// CheckValue returns a usage error if PostgreSQL cannot evaluate the typed literal that stands for a flag's value.
+func (r *Reader) CheckValue(ctx context.Context, flag, literal string) error {
+	_, err := postgres.QuerySimple(ctx, r.Conn.PgConn(), "/* walrelay:value */ select "+literal)
+	if pg, _ := errors.AsType[*pgconn.PgError](err); postgres.IsInvalidValue(err) {
+		return cli.Usagef("--%s: %s", flag, pg.Message)
+	}
+	return r.ReadError(err)
+}
+
 // withoutLength strips a type's length modifier. A cast to char(3) would truncate a longer value
 // and match the wrong row.
 func withoutLength(typ string) string {
@@ -163,12 +172,18 @@ func (r *Reader) NoTimeColumnError() error {
 	}
 }
 
-// localTime reports whether r.Time is a created_at column of type timestamp without time zone, which
-// holds the writers' local time. published_at never does: the relay writes it in UTC.
-func (r *Reader) localTime() bool {
+// inZone converts an SQL time to or from the writers' local time, which a created_at column of type timestamp without
+// time zone holds. published_at never does: the relay writes it in UTC.
+func (r *Reader) inZone(moment string) string {
 	at, _ := decoder.Locate(r.Server.Columns, r.Time)
-	return at >= 0 && r.Time == r.Outbox.Columns.CreatedAt && r.Server.Columns[at].TypeOID == pgtype.TimestampOID
+	if at < 0 || !r.HasCreatedAt() || r.Server.Columns[at].TypeOID != pgtype.TimestampOID {
+		return moment
+	}
+	return fmt.Sprintf("(%s at time zone %s)", moment, postgres.Literal(r.Server.Definition.Zone.String()))
 }
+
+// HasCreatedAt reports whether r.Time is the created_at column.
+func (r *Reader) HasCreatedAt() bool { return r.Time == r.Outbox.Columns.CreatedAt }
 
 // MarksLackZone reports whether published_at has the type timestamp without time zone.
 func (r *Reader) MarksLackZone() bool {
@@ -177,11 +192,7 @@ func (r *Reader) MarksLackZone() bool {
 
 // TimeLiteral returns at as an SQL expression whose comparison with column r.Time can use an index.
 func (r *Reader) TimeLiteral(at time.Time) string {
-	moment := postgres.Literal(at.UTC().Format(time.RFC3339Nano)) + "::timestamptz"
-	if r.localTime() {
-		return fmt.Sprintf("(%s at time zone %s)", moment, postgres.Literal(r.Server.Definition.Zone.String()))
-	}
-	return moment
+	return r.inZone(postgres.Literal(at.UTC().Format(time.RFC3339Nano)) + "::timestamptz")
 }
 
 // noTimeSQL is NoTime as an SQL literal.
@@ -197,13 +208,7 @@ func (r *Reader) Micros(row string) string {
 }
 
 // timeOf returns the column Time of a row alias, converted from local time if necessary.
-func (r *Reader) timeOf(row string) string {
-	at := row + "." + postgres.Ident(r.Time)
-	if r.localTime() {
-		return fmt.Sprintf("(%s at time zone %s)", at, postgres.Literal(r.Server.Definition.Zone.String()))
-	}
-	return at
-}
+func (r *Reader) timeOf(row string) string { return r.inZone(row + "." + postgres.Ident(r.Time)) }
 
 // usedOnlyBy reports whether the given column mappings refer to a column and nothing else does.
 func (r *Reader) usedOnlyBy(column string, mappings ...string) bool {
@@ -235,12 +240,9 @@ func (r *Reader) ReadError(err error) error {
 
 // Close closes the connection that Open has made.
 func (r *Reader) Close() {
-	if r.borrowed {
-		return
+	if !r.borrowed {
+		postgres.Close(r.Conn.PgConn())
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
-	defer cancel()
-	r.Conn.Close(ctx)
 }
 
 // TextEquals returns the condition that a column of row t has the value. setting is the variable that maps the column.

@@ -89,19 +89,15 @@ func (r *Reader) Scan(ctx context.Context, sel Selection, f func(*Row) error) er
 	if err := s.prepare(ctx, sel); err != nil {
 		return err
 	}
-	return s.readWindows(ctx, sel, f)
-}
 
-func (s *scan) readWindows(ctx context.Context, sel Selection, f func(*Row) error) error {
-	rd := s.reader
 	for after, last, size := "", "", firstWindowRows; ; {
 		more := true
 		id, err := strconv.ParseInt(last, 10, 64)
-		if err == nil && rd.IDType() == "bigint" && s.count > size/2 && id < math.MaxInt64-WindowRows {
+		if err == nil && r.IDType() == "bigint" && s.count > size/2 && id < math.MaxInt64-WindowRows {
 			// The previous window had few id gaps, so compute the next one's end instead of querying it.
 			last = strconv.FormatInt(id+int64(size), 10)
 		} else {
-			last, more, err = rd.windowEnd(ctx, And(after, sel.Indexed), size)
+			last, more, err = r.windowEnd(ctx, And(after, sel.Indexed), size)
 			if err != nil {
 				return err
 			}
@@ -109,7 +105,7 @@ func (s *scan) readWindows(ctx context.Context, sel Selection, f func(*Row) erro
 
 		upTo := ""
 		if more {
-			upTo = rd.IDOperators().Compare("t."+rd.ID, "<=", rd.RowID(last))
+			upTo = r.IDOperators().Compare("t."+r.ID, "<=", r.RowID(last))
 		}
 
 		bytes, err := s.read(ctx, And(after, upTo, sel.Indexed, sel.Where), f)
@@ -123,7 +119,7 @@ func (s *scan) readWindows(ctx context.Context, sel Selection, f func(*Row) erro
 			sel.OnWindow(size)
 		}
 
-		after = rd.IDOperators().Compare("t."+rd.ID, ">", rd.RowID(last))
+		after = r.IDOperators().Compare("t."+r.ID, ">", r.RowID(last))
 		fitting := int(min(int64(size)*windowBytes/(bytes+1), WindowRows))
 		size = max(min(fitting, 2*size), minWindowRows)
 	}

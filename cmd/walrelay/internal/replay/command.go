@@ -27,15 +27,11 @@ import (
 
 // replayFlags holds the flags as typed, except that check makes relative times absolute.
 type replayFlags struct {
-	eventIDs                              []string
-	fromID, toID                          string
-	since, until                          string
-	aggregateType, aggregateID, eventType string
-	all, dryRun                           bool
-	topic                                 string
-	rate                                  int
-
-	filter Filter
+	filter       Filter
+	since, until string
+	all, dryRun  bool
+	topic        string
+	rate         int
 }
 
 func Command() *cobra.Command { return new(replayFlags).command() }
@@ -91,14 +87,14 @@ only some of the rows belong to --topic.`,
 	}
 
 	flags := cmd.Flags()
-	flags.StringSliceVar(&f.eventIDs, "event-id", nil, "events with these comma-separated `ids`")
-	flags.StringVar(&f.fromID, "from-id", "", "first row `id` to replay")
-	flags.StringVar(&f.toID, "to-id", "", "last row `id` to replay")
+	flags.StringSliceVar(&f.filter.EventIDs, "event-id", nil, "events with these comma-separated `ids`")
+	flags.StringVar(&f.filter.Rows.From, "from-id", "", "first row `id` to replay")
+	flags.StringVar(&f.filter.Rows.To, "to-id", "", "last row `id` to replay")
 	flags.StringVar(&f.since, "since", "", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.StringVar(&f.until, "until", "", "events created before this `time`")
-	flags.StringVar(&f.aggregateType, "aggregate-type", "", "events with this aggregate `type`, as written in the table")
-	flags.StringVar(&f.aggregateID, "aggregate-id", "", "events of the aggregate with this `id`")
-	flags.StringVar(&f.eventType, "event-type", "", "events of this `type`, as written in the table")
+	flags.StringVar(&f.filter.AggregateType, "aggregate-type", "", "events with this aggregate `type`, as written in the table")
+	flags.StringVar(&f.filter.AggregateID, "aggregate-id", "", "events of the aggregate with this `id`")
+	flags.StringVar(&f.filter.EventType, "event-type", "", "events of this `type`, as written in the table")
 	flags.BoolVar(&f.all, "all", false, "every published row, instead of a filter")
 	flags.StringVar(&f.topic, "topic", "", "publish all selected events to this `topic` instead of their own")
 	flags.IntVar(&f.rate, "rate", 0, "maximum `events` per second (default no limit)")
@@ -111,7 +107,7 @@ only some of the rows belong to --topic.`,
 // filterFlags are the flags that select rows.
 var filterFlags = []string{"event-id", "from-id", "to-id", "since", "until", "aggregate-type", "aggregate-id", "event-type"}
 
-// check validates the flags and builds the filter. It rejects an empty value, which usually comes
+// check validates the flags and completes the filter. It rejects an empty value, which usually comes
 // from an unset shell variable and would select every row.
 func (f *replayFlags) check(cmd *cobra.Command) error {
 	flags := cmd.Flags()
@@ -143,14 +139,6 @@ func (f *replayFlags) check(cmd *cobra.Command) error {
 		if err := router.CheckTopic(f.topic); err != nil {
 			return fmt.Errorf("--topic: %w", err)
 		}
-	}
-
-	f.filter = Filter{
-		Rows:          Rows{From: f.fromID, To: f.toID},
-		EventIDs:      f.eventIDs,
-		AggregateType: f.aggregateType,
-		AggregateID:   f.aggregateID,
-		EventType:     f.eventType,
 	}
 
 	return postgres.Join(resolveTime("since", &f.since, &f.filter.Since), resolveTime("until", &f.until, &f.filter.Until))
@@ -191,10 +179,10 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 	}
 	defer r.Close()
 
-	ctx, stop := cli.StopOnSignals(cmd.Context(), log, r.Abort, cli.Hangup()...)
+	ctx, stop := cli.StopOnSignals(cmd.Context(), log, r.abort, cli.Hangup()...)
 	defer stop()
 
-	err = f.replay(ctx, cmd, cfg, r, log, line)
+	err = f.replay(ctx, cmd, cfg, r)
 	if _, invalid := errors.AsType[*cli.UsageError](err); invalid {
 		return cli.Usagef("%w\nsee: %s --help", err, cmd.CommandPath())
 	}
@@ -210,7 +198,8 @@ func (f *replayFlags) options(cfg config.Config, log *slog.Logger, line *progres
 	}
 }
 
-func (f *replayFlags) replay(ctx context.Context, cmd *cobra.Command, cfg config.Config, r *Replay, log *slog.Logger, line *progress.Line) error {
+func (f *replayFlags) replay(ctx context.Context, cmd *cobra.Command, cfg config.Config, r *Replay) error {
+	line := r.o.Line
 	stdout := cmd.OutOrStdout()
 	doubtful, err := f.warnOfSettings(ctx, line, cfg)
 	if err != nil {
@@ -221,7 +210,7 @@ func (f *replayFlags) replay(ctx context.Context, cmd *cobra.Command, cfg config
 	line.Clear()
 	if err == nil {
 		doubtful = f.warnOfMixedTopics(line, survey) || doubtful
-		warnIfCompacted(ctx, r, survey, line)
+		warnIfCompacted(ctx, line, cfg.Kafka, r.o.Log, survey)
 	}
 
 	switch {
@@ -245,7 +234,7 @@ func (f *replayFlags) replay(ctx context.Context, cmd *cobra.Command, cfg config
 		attrs = append(attrs, "from_row", survey.Rows.From, "to_row", survey.Rows.To)
 	}
 
-	log.Info("replaying", attrs...)
+	r.o.Log.Info("replaying", attrs...)
 	began := time.Now()
 	result, err := r.Run(ctx, survey)
 	if err == nil && result.Skipped == 0 {
@@ -259,19 +248,6 @@ func (f *replayFlags) replay(ctx context.Context, cmd *cobra.Command, cfg config
 	}
 
 	return f.failure(survey, result, err)
-}
-
-// warnIfCompacted writes to stderr directly, so that LOG_LEVEL cannot hide the warning.
-func warnIfCompacted(ctx context.Context, r *Replay, survey *Survey, stderr io.Writer) {
-	topics, err := r.CompactedTopics(ctx, survey)
-	for _, topic := range topics {
-		fmt.Fprintf(stderr, "warning: topic %s is compacted: a replayed event supersedes newer records of its key, including tombstones. "+
-			"Replay each key through its latest event, or use --topic.\n", topic)
-	}
-
-	if err != nil && ctx.Err() == nil {
-		fmt.Fprintf(stderr, "warning: cannot check whether the topics are compacted (this needs DescribeConfigs): %v\n", err)
-	}
 }
 
 // skippedNote mentions the matching rows that are not published, if there are any.
@@ -317,7 +293,8 @@ func (f *replayFlags) failure(s *Survey, r Result, err error) error {
 func (f *replayFlags) resumeCommand(rows Rows) string {
 	words := []string{"walrelay", "replay"}
 	for _, flag := range []struct{ name, value string }{
-		{"event-id", csvLine(f.eventIDs)}, {"aggregate-type", f.aggregateType}, {"aggregate-id", f.aggregateID}, {"event-type", f.eventType},
+		{"event-id", csvLine(f.filter.EventIDs)}, {"aggregate-type", f.filter.AggregateType},
+		{"aggregate-id", f.filter.AggregateID}, {"event-type", f.filter.EventType},
 		{"since", f.since}, {"until", f.until}, {"from-id", rows.From}, {"to-id", rows.To}, {"topic", f.topic},
 	} {
 		if flag.value != "" {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"strconv"
+	"strings"
 
 	"github.com/jackc/pgx/v5/pgtype"
 
@@ -16,13 +17,13 @@ import (
 // idCursor lists the ids of the matching rows in replay order, unless that is the order of integer row ids.
 // It uses a cursor WITH HOLD, so PostgreSQL sorts once and holds no snapshot during the replay.
 type idCursor struct {
-	table *rowSource
-	rows  int64 // total number of ids
-	last  string
+	reader *reader.Reader
+	rows   int64 // total number of ids
+	last   string
 
 	at    int64    // number of ids in the cursor before ids[0]
 	ids   []string // the current window
-	times []int64  // parallel to ids; distinguishes rows that share an id
+	times []string // parallel to ids; distinguishes rows that share an id
 }
 
 // source returns the FROM clause for a window: $1 holds its ids, $2 their times, and $3 the
@@ -30,29 +31,28 @@ type idCursor struct {
 func (c *idCursor) source() string {
 	return fmt.Sprintf(`(select i.id as walrelay_row, i.at as walrelay_at, i.n + $3::bigint as walrelay_position
 			from unnest($1::text[]::%s[], $2::text[]::bigint[]) with ordinality i (id, at, n)) u
-		join %s t on %s and %s = u.walrelay_at`, c.table.reader.IDType(), c.table.reader.Outbox.Table.SQL(),
-		c.table.reader.IDOperators().Equal("t."+c.table.reader.ID, "u.walrelay_row"), c.table.reader.Micros("t"))
+		join %s t on %s and %s = u.walrelay_at`, c.reader.IDType(), c.reader.Outbox.Table.SQL(),
+		c.reader.IDOperators().Equal("t."+c.reader.ID, "u.walrelay_row"), c.reader.Micros("t"))
 }
 
-// open declares the cursor over the rows whose time is at most newest.
-func (c *idCursor) open(ctx context.Context, newest int64) error {
-	src := c.table
-	conn := src.reader.Conn.PgConn()
+// open declares the cursor over the selected rows whose time is at most newest.
+func (c *idCursor) open(ctx context.Context, sel reader.Selection, newest int64) error {
+	conn := c.reader.Conn.PgConn()
 	sql := fmt.Sprintf("/* walrelay:replay-list */ declare walrelay_list scroll cursor with hold for select t.%[1]s::text, %[2]s::text "+
 		"from %[3]s t where %[4]s order by %[5]s",
-		src.reader.ID, src.reader.Micros("t"), src.reader.Outbox.Table.SQL(), reader.And(src.selection.Published, src.selection.Indexed, src.selection.Where,
-			fmt.Sprintf("%s <= %d", src.reader.Micros("t"), newest)), orderSQL(src.reader, "t"))
+		c.reader.ID, c.reader.Micros("t"), c.reader.Outbox.Table.SQL(), reader.And(sel.Published, sel.Indexed, sel.Where,
+			fmt.Sprintf("%s <= %d", c.reader.Micros("t"), newest)), orderSQL(c.reader, "t"))
 
 	// The commit materializes the cursor with a full table scan, so the timeout is disabled.
 	for _, sql := range []string{"begin read only", "set local statement_timeout = 0", sql, "commit"} {
 		if _, err := conn.Exec(ctx, sql).ReadAll(); err != nil {
-			return src.reader.ReadError(err)
+			return c.reader.ReadError(err)
 		}
 	}
 
 	results, err := conn.Exec(ctx, "move forward all in walrelay_list; fetch last from walrelay_list").ReadAll()
 	if err != nil {
-		return src.reader.ReadError(err)
+		return c.reader.ReadError(err)
 	}
 
 	c.rows = results[0].CommandTag.RowsAffected()
@@ -66,22 +66,18 @@ func (c *idCursor) open(ctx context.Context, newest int64) error {
 // read fetches the n ids after a cursor position. It fetches one more, which becomes --from-id of the
 // resume command if the replay stops at the end of this window.
 func (c *idCursor) read(ctx context.Context, after int64, n int) error {
-	results, err := c.table.reader.Conn.PgConn().Exec(ctx, fmt.Sprintf("move absolute %d in walrelay_list; fetch forward %d from walrelay_list",
+	results, err := c.reader.Conn.PgConn().Exec(ctx, fmt.Sprintf("move absolute %d in walrelay_list; fetch forward %d from walrelay_list",
 		after, n+1)).ReadAll()
 	if err != nil {
-		return c.table.reader.ReadError(err)
+		return c.reader.ReadError(err)
 	}
 
 	c.at = after
 	c.ids = c.ids[:0]
 	c.times = c.times[:0]
 	for _, row := range results[1].Rows {
-		at, err := strconv.ParseInt(string(row[1]), 10, 64)
-		if err != nil {
-			return fmt.Errorf("read table %s: row %s: %w", c.table.reader.Outbox.Table, row[0], err)
-		}
 		c.ids = append(c.ids, string(row[0]))
-		c.times = append(c.times, at)
+		c.times = append(c.times, string(row[1]))
 	}
 
 	return nil
@@ -102,16 +98,12 @@ func (c *idCursor) window(ctx context.Context, s span, n int) (w window, found b
 	}
 
 	n = min(n, len(c.ids))
-	ids, err := c.table.reader.Conn.TypeMap().Encode(pgtype.TextArrayOID, pgtype.TextFormatCode, c.ids[:n], nil)
+	ids, err := c.reader.Conn.TypeMap().Encode(pgtype.TextArrayOID, pgtype.TextFormatCode, c.ids[:n], nil)
 	if err != nil {
-		return w, false, fmt.Errorf("read table %s: %w", c.table.reader.Outbox.Table, err)
+		return w, false, fmt.Errorf("read table %s: %w", c.reader.Outbox.Table, err)
 	}
 
-	times, err := c.table.reader.Conn.TypeMap().Encode(pgtype.Int8ArrayOID, pgtype.TextFormatCode, c.times[:n], nil)
-	if err != nil {
-		return w, false, fmt.Errorf("read table %s: %w", c.table.reader.Outbox.Table, err)
-	}
-
+	times := []byte("{" + strings.Join(c.times[:n], ",") + "}") // integers need no quoting
 	return window{span{s.after, s.after + int64(n)}, [][]byte{ids, times, strconv.AppendInt(nil, s.after, 10)}, c.id}, true, nil
 }
 
@@ -154,7 +146,7 @@ func describeOrder(rd *reader.Reader) string {
 		return table.OrderColumn + "; rows that are older than that column may be reordered"
 	case rd.Time == "":
 		return "row id, because the table has no time column: the events of a key may be reordered"
-	case rd.Time != rd.Outbox.Columns.CreatedAt:
+	case !rd.HasCreatedAt():
 		return rd.Time + ", because the table has no creation time: the events of a key may be reordered"
 	}
 	return rd.Time

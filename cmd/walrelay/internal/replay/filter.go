@@ -2,13 +2,10 @@ package replay
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/reader"
@@ -41,7 +38,7 @@ func (f *Filter) conditions(ctx context.Context, rd *reader.Reader) (selective, 
 		}
 
 		ids := fmt.Sprintf("array[%s]::%s[]", strings.Join(quoted, ", "), typ)
-		if err := checkValue(ctx, rd, "event-id", ids); err != nil {
+		if err := rd.CheckValue(ctx, "event-id", ids); err != nil {
 			return "", "", err
 		}
 		indexed = append(indexed, operators.In("t."+column, ids))
@@ -86,15 +83,6 @@ func (f *Filter) conditions(ctx context.Context, rd *reader.Reader) (selective, 
 	return strings.Join(indexed, " and "), strings.Join(all, " and "), nil
 }
 
-// checkValue returns a usage error if PostgreSQL cannot evaluate a typed literal.
-func checkValue(ctx context.Context, rd *reader.Reader, flag, value string) error {
-	_, err := rd.Conn.PgConn().Exec(ctx, "/* walrelay:value */ select "+value).ReadAll()
-	if pg, _ := errors.AsType[*pgconn.PgError](err); postgres.IsInvalidValue(err) {
-		return cli.Usagef("--%s: %s", flag, pg.Message)
-	}
-	return rd.ReadError(err)
-}
-
 // conditions translates the range into SQL. It compares ids directly if they give the order, and
 // otherwise compares their rows in replay order.
 func (r Rows) conditions(ctx context.Context, rd *reader.Reader) (all []string, err error) {
@@ -115,7 +103,7 @@ func (r Rows) conditions(ctx context.Context, rd *reader.Reader) (all []string, 
 
 		id := rd.RowID(bound.id)
 		operators := rd.IDOperators()
-		if err := checkValue(ctx, rd, bound.flag, id); err != nil {
+		if err := rd.CheckValue(ctx, bound.flag, id); err != nil {
 			return nil, err
 		}
 

@@ -21,9 +21,6 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 	out := cmd.OutOrStdout()
 	return cli.WithFleet(cmd, nil, func(all *fleet.Fleet, line *progress.Line) error {
 		log := cli.NewLogger(all.Template.Config.Log, line)
-		open := func(p config.Pipeline) (*Replay, error) {
-			return newReplay(f.options(p.Config, log.With("pipeline", p.Name), progress.NewLine(io.Discard, false)))
-		}
 		if _, err := f.warnOfSettings(ctx, line, all.Tables[0].Config); err != nil { // the tables share their settings
 			return err
 		}
@@ -31,7 +28,7 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 		total := &Survey{Topics: make(map[string]int64)}
 		tables := 0
 		fleet.Run(ctx, all, all.Tables, func(p config.Pipeline) (*Survey, error) {
-			r, err := open(p)
+			r, err := newReplay(f.options(p.Config, log.With("pipeline", p.Name), progress.NewLine(io.Discard, false)))
 			if err != nil {
 				return nil, err
 			}
@@ -63,13 +60,8 @@ func (f *replayFlags) surveyFleet(cmd *cobra.Command) error {
 		fmt.Fprintf(out, "To publish them, repeat the command without --dry-run for each table: %s replay …\n", cli.TableProgram(all))
 
 		// One request covers all topics, so that an unavailable Kafka costs one timeout.
-		r, err := open(all.Tables[0])
-		if err != nil {
-			return err
-		}
-		defer r.Close()
-
-		warnIfCompacted(ctx, r, total, line)
+		first := all.Tables[0]
+		warnIfCompacted(ctx, line, first.Config.Kafka, log.With("pipeline", first.Name), total)
 		return nil
 	})
 }

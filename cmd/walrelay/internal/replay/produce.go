@@ -15,11 +15,6 @@ import (
 	"walrelay/sink"
 )
 
-// replayedHeader returns the first header of every replayed record.
-func replayedHeader() router.Header {
-	return router.Header{Key: identity.ReplayedHeader, Value: []byte("true")}
-}
-
 // producePage produces the page's rows in order, until a produce fails or stopCtx is done. It
 // records and skips unpublishable rows.
 func (r *Replay) producePage(stopCtx, abortCtx context.Context, src *rowSource, p *page) error {
@@ -159,7 +154,7 @@ func (r *Replay) route(ev *outbox.Event, rec *router.Record) error {
 		return err
 	}
 
-	rec.Headers = slices.Insert(rec.Headers, 0, replayedHeader())
+	rec.Headers = slices.Insert(rec.Headers, 0, router.Header{Key: identity.ReplayedHeader, Value: []byte("true")})
 	return nil
 }
 

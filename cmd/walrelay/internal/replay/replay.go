@@ -46,7 +46,7 @@ type Replay struct {
 	outbox  table.Outbox
 	router  *router.Router
 	sink    *sink.Producer
-	abort   context.CancelFunc
+	abort   context.CancelFunc // stops an interrupted replay from waiting for acknowledgements
 	aborted context.Context
 
 	// With Options.Topic, usual routes as if that were unset. Its columns follow those of router in an event.
@@ -122,9 +122,6 @@ func (r *Replay) Close() {
 	r.sink.Close(r.aborted)
 }
 
-// Abort stops an interrupted replay from waiting for acknowledgements.
-func (r *Replay) Abort() { r.abort() }
-
 // progress returns the number of completed events. It may be called concurrently with Run.
 func (r *Replay) progress() int64 {
 	n := r.completed.Load()
@@ -155,7 +152,8 @@ func (r *Replay) Run(ctx context.Context, s *Survey) (Result, error) {
 		return r.sink.Run(sinkCtx)
 	})
 
-	group.Go(func() error { r.o.Line.Follow(sinkCtx, s.Published, r.progress); return nil })
+	defer r.o.Line.Follow(s.Published, r.progress)()
+
 	r.after, r.to = s.span.after, s.span.to
 	r.result.Remaining = s.Rows
 
@@ -190,7 +188,7 @@ func (r *Replay) publish(stopCtx, abortCtx context.Context, s *Survey) error {
 
 	if src.idCursor != nil {
 		r.o.Log.Info("sorting events", "by", s.Order)
-		if err := src.idCursor.open(stopCtx, s.newest); err != nil {
+		if err := src.idCursor.open(stopCtx, src.selection, s.newest); err != nil {
 			return err
 		}
 		r.after = 0

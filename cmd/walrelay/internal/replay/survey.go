@@ -66,49 +66,39 @@ func (r *Replay) Survey(ctx context.Context) (*Survey, error) {
 
 	s := &Survey{Topics: map[string]int64{}, UsualTopics: map[string]int64{},
 		Order: describeOrder(src.reader), span: span{math.MaxInt64, math.MinInt64}}
-	c := counter{s: s, numbered: src.reader.Server.Model.OrderedByID(), dated: src.reader.Time == src.reader.Outbox.Columns.CreatedAt}
-	if err := src.reader.Scan(ctx, src.selection, func(row *reader.Row) error { return r.count(&c, row) }); err != nil {
+	var rec router.Record
+	err = src.reader.Scan(ctx, src.selection, func(row *reader.Row) error {
+		r.count(s, src.reader, row, &rec)
+		if rows := s.Published + s.Unpublished; rows%reader.WindowRows == 0 {
+			r.o.Line.Set(fmt.Sprintf("%d rows counted", rows), false)
+		}
+		return nil
+	})
+	if err != nil {
 		return nil, err
 	}
-	if c.numbered && s.Published > 0 {
+
+	if src.idCursor == nil && s.Published > 0 {
 		s.Rows = Rows{strconv.FormatInt(s.span.after+1, 10), strconv.FormatInt(s.span.to, 10)}
 	}
-
 	return s, nil
 }
 
-// counter is the state of a running survey.
-type counter struct {
-	s        *Survey
-	numbered bool // row ids are integers
-	dated    bool // row times are creation times
-	rows     int64
-	rec      router.Record
-}
-
-func (r *Replay) count(c *counter, row *reader.Row) error {
-	s := c.s
-	c.rows++
-	if c.rows%reader.WindowRows == 0 {
-		r.o.Line.Set(fmt.Sprintf("%d rows counted", c.rows), false)
-	}
+// count adds a row to the survey. rec is a buffer.
+func (r *Replay) count(s *Survey, rd *reader.Reader, row *reader.Row, rec *router.Record) {
 	if !row.Published {
 		s.Unpublished++
-		return nil
+		return
 	}
 
-	if c.numbered {
-		id, err := strconv.ParseInt(string(row.ID), 10, 64)
-		if err != nil {
-			return fmt.Errorf("read table %s: row %s: %w", r.outbox.Table, row.ID, err)
-		}
+	if id := row.Event.RowID; rd.Server.Model.OrderedByID() {
 		s.span = span{min(s.span.after, id-1), max(s.span.to, id)}
 	}
 
 	s.Published++
 	s.newest = max(s.newest, row.At)
 
-	if at := time.UnixMicro(row.At); c.dated && row.Finite() {
+	if at := time.UnixMicro(row.At); rd.HasCreatedAt() && row.Finite() {
 		if s.Oldest.IsZero() || at.Before(s.Oldest) {
 			s.Oldest = at
 		}
@@ -121,13 +111,11 @@ func (r *Replay) count(c *counter, row *reader.Row) error {
 		s.UsualTopics[topic]++
 	}
 
-	if err := r.route(row.Event, &c.rec); err != nil {
+	if err := r.route(row.Event, rec); err != nil {
 		s.Unroutable++
-		return nil
+		return
 	}
-
-	s.Topics[c.rec.Topic]++
-	return nil
+	s.Topics[rec.Topic]++
 }
 
 // usualTopic returns the topic that Options.Topic overrides, or "" if there is none.

@@ -63,7 +63,7 @@ func (src *rowSource) prepare(ctx context.Context, o *Options) (err error) {
 	bounds := fmt.Sprintf("t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint", src.reader.ID)
 	position := fmt.Sprintf("t.%s::bigint", src.reader.ID)
 	if !src.reader.Server.Model.OrderedByID() {
-		src.idCursor = &idCursor{table: src}
+		src.idCursor = &idCursor{reader: src.reader}
 		source = src.idCursor.source()
 		bounds = "true"
 		position = "u.walrelay_position"

@@ -87,17 +87,17 @@ func (s *Session) WithFleet(cmd *cobra.Command, do func(*fleet.Fleet, *progress.
 	if err := s.begin(cmd); err != nil {
 		return err
 	}
-	return cli.WithFleet(cmd, cli.WithoutKafka(), do)
+	return cli.WithFleet(cmd, []string{"KAFKA_BROKERS"}, do)
 }
 
 // EachAdmin is fleet.Run with the dead-letter table of each outbox.
 func EachAdmin[Result any](
 	ctx context.Context, s *Session, all *fleet.Fleet, tables []config.Pipeline,
-	do func(*deadletter.Admin) (Result, error), done func(config.Pipeline, Result),
+	do func(*deadletter.Admin, config.Pipeline) (Result, error), done func(config.Pipeline, Result),
 ) {
 	fleet.Run(ctx, all, tables, func(p config.Pipeline) (result Result, err error) {
 		err = s.WithAdmin(ctx, p.Config, func(admin *deadletter.Admin) (err error) {
-			result, err = do(admin)
+			result, err = do(admin, p)
 			return err
 		})
 		return result, err

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/cli"
@@ -191,11 +190,7 @@ type followedIDs struct {
 
 func (f followedIDs) Each(yield func(id string) error) error {
 	var done atomic.Int64
-	var follower errgroup.Group
-	ctx, stop := context.WithCancel(context.Background())
-	follower.Go(func() error { f.line.Follow(ctx, f.Len(), done.Load); return nil })
+	defer f.line.Follow(f.Len(), done.Load)()
 
-	err := f.IDList.Each(func(id string) error { done.Add(1); return yield(id) })
-	stop()
-	return errors.Join(err, follower.Wait())
+	return f.IDList.Each(func(id string) error { done.Add(1); return yield(id) })
 }

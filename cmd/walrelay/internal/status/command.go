@@ -21,6 +21,7 @@ import (
 	"walrelay/cmd/walrelay/internal/client"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
+	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/relay"
 	"walrelay/relay/monitor"
@@ -141,14 +142,8 @@ readiness, use "walrelay healthcheck --ready".`,
 				if _, err := io.WriteString(cmd.OutOrStdout(), text.String()); err != nil {
 					return err
 				}
-				if !watch {
+				if !watch || timing.Sleep(ctx, watchInterval) != nil {
 					return nil
-				}
-
-				select {
-				case <-ctx.Done():
-					return nil
-				case <-time.After(watchInterval):
 				}
 			}
 		},
@@ -184,7 +179,8 @@ func loadStatus(ctx context.Context, view status.View, version string) (s status
 		note = "HTTP_ADDR is off. Status from PostgreSQL:"
 	}
 
-	if _, wrong := errors.AsType[*client.WrongRelayError](err); wrong {
+	_, wrong := errors.AsType[*client.WrongRelayError](err)
+	if wrong {
 		note = fmt.Sprintf("Warning: %v. Status from PostgreSQL:", err)
 	}
 
@@ -195,7 +191,7 @@ func loadStatus(ctx context.Context, view status.View, version string) (s status
 		return s, "", fmt.Errorf("%w\ncannot query PostgreSQL instead:\n  %s", fetchErr, strings.Join(explainSettings(problems), "\n  "))
 	}
 
-	if _, wrong := errors.AsType[*client.WrongRelayError](fetchErr); wrong {
+	if wrong {
 		s.Reason = fetchErr.Error()
 		if err != nil {
 			err = errors.Join(fetchErr, err)

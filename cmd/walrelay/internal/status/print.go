@@ -129,7 +129,7 @@ func slotText(s status.Report) string {
 
 	text := fmt.Sprintf("%s: lag %s, retains %s of WAL", s.Slot.Slot, lag, bytesText(float64(s.RetainedBytes)))
 	var notes []string
-	if s.WALStatus != "" && s.WALStatus != "reserved" { // PostgreSQL's word for the normal state
+	if s.WALStatus != "reserved" { // PostgreSQL's word for the normal state
 		notes = append(notes, "wal_status is "+s.WALStatus)
 	}
 
