@@ -141,7 +141,7 @@ func (s *auditSummary) print(w io.Writer, o Options, program string) error {
 		if o.AggregateID != "" {
 			aggregate = " --aggregate-id " + printer.ShellWord(o.AggregateID)
 		}
-		fmt.Fprintf(w, "\nTo list the events of a table: %s audit --since %s --until %s%s\n", program, since, until, aggregate)
+		fmt.Fprintf(w, "\nTo list the events of a table: %s audit --since %s --until %s%s\n", program, since, o.Until.UTC().Format(time.RFC3339Nano), aggregate)
 	}
 
 	printLimits(w, s.total.Limits)

@@ -94,7 +94,7 @@ func (a *audit) markedRows(rd *reader.Reader) (string, error) {
 
 // reroutedLimit says which events an audit with the present topics cannot find.
 func (m marks) reroutedLimit() string {
-	at := m.rerouted.UTC().Format(time.RFC3339)
+	at := m.rerouted.UTC().Format(time.RFC3339Nano) // a rounded time would omit events
 	return "events from before " + at + " are not audited, because the topics or the format changed then: " +
 		"to audit those, use the earlier settings and --until " + at
 }

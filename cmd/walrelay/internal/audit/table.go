@@ -91,7 +91,8 @@ func (a *audit) selectRows(ctx context.Context, rd *reader.Reader) (sel reader.S
 		since = a.marks.since.Add(time.Microsecond)
 	}
 
-	if a.marks.rerouted.After(since) {
+	a.beforeReroute = !a.o.Until.After(a.marks.rerouted)
+	if a.marks.rerouted.After(since) && !a.beforeReroute {
 		since = a.marks.rerouted
 	}
 
