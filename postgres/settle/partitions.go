@@ -5,12 +5,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"walrelay/checkpoint"
+	"walrelay/postgres"
 	"walrelay/postgres/statement"
 )
 
@@ -18,9 +16,26 @@ import (
 // for every row. A second statement is therefore restricted to the days that the rows' hints name. A row that it finds
 // has the same outcome as without the restriction. Only the unrestricted statement may report a row as absent.
 
+// maxDays bounds the days of the second statement. It has to be planned again whenever they change, which for many
+// partitions costs more than searching them.
+const maxDays = 16
+
+// dayRange is an inclusive range of days.
+type dayRange struct{ first, last checkpoint.DayHint }
+
+// daysOf returns the days that the rows span, and whether those are known and few.
+func daysOf(rows []checkpoint.Pending) (days dayRange, few bool) {
+	days = dayRange{rows[0].Day, rows[0].Day}
+	for _, p := range rows {
+		days.first = min(days.first, p.Day)
+		days.last = max(days.last, p.Day)
+	}
+	return days, days.first != 0 && days.last-days.first < maxDays
+}
+
 // hintedStatement is the settle statement for the days of the latest batch.
 type hintedStatement struct {
-	days     []checkpoint.DayHint
+	days     dayRange
 	prepared statement.Prepared
 }
 
@@ -36,11 +51,11 @@ func (s Target) usesHints() bool { return s.PartitionedBy != "" && !s.RequireUni
 // partRows is the number of rows from which planning another statement costs less than searching another partition for each.
 const partRows = 256
 
-// settleInParts is settleInOrder for consecutive parts of a batch, each of which spans few days.
+// settleInParts is settleInOrder for consecutive parts of a batch, as long as each spans few days.
 func (s *Settler) settleInParts(ctx context.Context, rows []checkpoint.Pending, out []Outcome) error {
 	for s.usesHints() {
 		n := firstPart(rows)
-		if n == len(rows) {
+		if _, few := daysOf(rows[:n]); !few || n == len(rows) {
 			break
 		}
 
@@ -69,12 +84,12 @@ func firstPart(rows []checkpoint.Pending) int {
 
 // run tries to settle the rows. With allOrNone, it settles none after an unsettled row of the same key, and may leave others untried.
 func (s *Settler) run(ctx context.Context, rows []checkpoint.Pending, out []Outcome, allOrNone bool) error {
-	unknown := func(p checkpoint.Pending) bool { return p.Day == 0 }
-	if !s.usesHints() || slices.ContainsFunc(rows, unknown) {
+	days, few := daysOf(rows)
+	if !s.usesHints() || !few {
 		return s.exec(ctx, s.statement, rows, out, allOrNone)
 	}
 
-	if err := s.prepareHinted(ctx, rows); err != nil {
+	if err := s.prepareHinted(ctx, days); err != nil {
 		setAll(out, untried) // Settle reports a lock timeout only through the outcomes
 		return err
 	}
@@ -109,15 +124,9 @@ func missedRows(rows []checkpoint.Pending, out []Outcome, allOrNone bool) (index
 	return indexes
 }
 
-// prepareHinted replaces the hinted statement unless it is for the days of these rows.
-func (s *Settler) prepareHinted(ctx context.Context, rows []checkpoint.Pending) error {
-	var days []checkpoint.DayHint
-	for _, p := range rows {
-		if at, found := slices.BinarySearch(days, p.Day); !found {
-			days = slices.Insert(days, at, p.Day)
-		}
-	}
-	if slices.Equal(days, s.hinted.days) {
+// prepareHinted replaces the hinted statement unless it is for these days.
+func (s *Settler) prepareHinted(ctx context.Context, days dayRange) error {
+	if days == s.hinted.days {
 		return nil
 	}
 
@@ -126,7 +135,7 @@ func (s *Settler) prepareHinted(ctx context.Context, rows []checkpoint.Pending) 
 	}
 
 	target := s.Target
-	target.daysSQL = " and (" + s.inDaysSQL(days) + ")"
+	target.daysSQL = " and " + s.inDaysSQL(days)
 	prepared, err := statement.Prepare(ctx, s.conn, target.settleSQL(s.inputSQL(), "wanted", "", "$3"))
 	if err != nil {
 		return fmt.Errorf("prepare the statement: %w", err)
@@ -136,27 +145,15 @@ func (s *Settler) prepareHinted(ctx context.Context, rows []checkpoint.Pending) 
 	return nil
 }
 
-// inDaysSQL returns the condition that table row o was created on one of the days, which are sorted.
+// inDaysSQL returns the condition that table row o was created on one of the days.
 //
 // The bounds are literals, because a generic plan with parameters still locks and opens every partition. PostgreSQL prunes
 // by a comparison with ALL, but never uses it for an index scan, which would read the whole day for each row.
-func (s Target) inDaysSQL(days []checkpoint.DayHint) string {
+func (s Target) inDaysSQL(days dayRange) string {
 	const layout = "2006-01-02 15:04:05-07:00" // a type without a time zone ignores the offset
-	column := "o." + pgx.Identifier{s.PartitionedBy}.Sanitize()
 	zone := cmp.Or(s.Zone, time.UTC)
-	now := time.Now()
-
-	var ranges []string
-	for len(days) > 0 {
-		n := 1
-		for n < len(days) && days[n] == days[n-1]+1 {
-			n++
-		}
-
-		from := days[0].Start(now)
-		ranges = append(ranges, fmt.Sprintf(`%[1]s >= all ('{"%[2]s"}') and %[1]s < all ('{"%[3]s"}')`,
-			column, from.In(zone).Format(layout), from.AddDate(0, 0, n).In(zone).Format(layout)))
-		days = days[n:]
-	}
-	return strings.Join(ranges, " or ")
+	from := days.first.Start(time.Now())
+	until := from.AddDate(0, 0, int(days.last-days.first)+1)
+	return fmt.Sprintf(`o.%[1]s >= all ('{"%[2]s"}') and o.%[1]s < all ('{"%[3]s"}')`,
+		postgres.Ident(s.PartitionedBy), from.In(zone).Format(layout), until.In(zone).Format(layout))
 }

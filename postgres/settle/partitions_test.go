@@ -169,3 +169,30 @@ func TestLockedTableSettlesNoHintedRow(t *testing.T) {
 	release()
 	x.expect([]string{"a"}, Touched)
 }
+
+// A backfill can mix the days of a long period. A statement for each part of such a batch would cost more than it saves.
+func TestRowsOfManyDaysTakeOneStatement(t *testing.T) {
+	x := newTable(t, harness.Postgres(t), plainTable, checkpoint.Mark)
+	x.recreateDaily("timestamptz", checkpoint.Mark)
+	result, err := x.app.Query(t.Context(), `insert into "Outbox events" (aggregate_id, "made at")
+		select 'backfill', '2026-01-31 12:00Z'::timestamptz - n % 300 * interval '24 hours' from generate_series(0, 599) n returning seq, uid::text`)
+	must(t, err)
+	var rows []checkpoint.Pending
+	must(t, x.settler.Keys.Scan(result, func(row checkpoint.Row) error {
+		rows = append(rows, checkpoint.Pending{Row: row, Day: january(31 - len(rows)%300)})
+		return nil
+	}))
+
+	got, err := x.settler.Settle(t.Context(), rows, nil)
+	must(t, err)
+	if !slices.Equal(got, slices.Repeat([]Outcome{Touched}, len(rows))) {
+		t.Errorf("the outcomes are %v, want all rows touched", slices.Compact(got))
+	}
+
+	var runs []int
+	const count = `select array_agg(generic_plans + custom_plans) from pg_prepared_statements where statement like '/* walrelay:settle */%'`
+	must(t, x.settler.conn.QueryRow(t.Context(), count).Scan(&runs))
+	if !slices.Equal(runs, []int{1}) {
+		t.Errorf("the prepared statements have run %v times, want one that has run once", runs)
+	}
+}
