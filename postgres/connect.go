@@ -84,10 +84,13 @@ func Connect(ctx context.Context, base *pgx.ConnConfig, idle time.Duration) (*pg
 		cfg.RuntimeParams["tcp_user_timeout"] = cfg.RuntimeParams["idle_session_timeout"]
 	}
 
-	return OrStandby(cfg, func(cfg *pgx.ConnConfig) (*pgx.Conn, error) {
-		ApplySettingsAfterConnect(&cfg.Config)
-		return pgx.ConnectConfig(ctx, cfg)
-	})
+	return connectOrStandby(ctx, cfg)
+}
+
+// connect changes cfg.
+func connect(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+	applySettingsAfterConnect(&cfg.Config)
+	return pgx.ConnectConfig(ctx, cfg)
 }
 
 // Close closes a connection, waiting at most a second for the server.

@@ -93,7 +93,7 @@ func Servers(cfg *pgx.ConnConfig) (all []Server) {
 func SameServer(a, b *pgconn.PgConn) bool { return serverOf(a).started == serverOf(b).started }
 
 // preferPrimary selects the writable primary among several hosts, unless target_session_attrs selects
-// a server. See also OrStandby.
+// a server. See also connectOrStandby.
 func preferPrimary(cfg *pgconn.Config) {
 	if cfg.ValidateConnect != nil || len(Addresses(cfg)) == 1 {
 		return
@@ -111,14 +111,14 @@ type notPreferredError struct{ error }
 
 func (e notPreferredError) Unwrap() error { return e.error }
 
-// OrStandby calls connect. If that fails because preferPrimary found no writable server, it connects
+// connectOrStandby connects. If that fails because preferPrimary found no writable server, it connects
 // to the first available one, because some commands only read.
-func OrStandby(cfg *pgx.ConnConfig, connect func(*pgx.ConnConfig) (*pgx.Conn, error)) (*pgx.Conn, error) {
-	conn, err := connect(cfg.Copy())
+func connectOrStandby(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+	conn, err := connect(ctx, cfg.Copy())
 	if err != nil && errors.As(explainConnectError(cfg, err), new(notPreferredError)) {
 		anyServer := cfg.Copy()
 		anyServer.ValidateConnect = nil
-		conn, err = connect(anyServer)
+		conn, err = connect(ctx, anyServer)
 	}
 	if err != nil {
 		return nil, explainConnectError(cfg, err)

@@ -46,7 +46,7 @@ func ReconnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout
 	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		log.Warn("notice from PostgreSQL", "severity", n.Severity, "message", n.Message, "detail", n.Detail)
 	}
-	ApplySettingsAfterConnect(cfg)
+	applySettingsAfterConnect(cfg)
 	configure := cfg.ValidateConnect
 	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
 		return explainRejectedSQL(ServerVersion(conn), configure(ctx, conn))

@@ -27,12 +27,12 @@ const keepalivesSQL = `SELECT name, value
 // the application's statements would run with the relay's search_path.
 const poolerRounds = 5
 
-// ApplySettingsAfterConnect moves all settings except startupParameters into a statement that runs
+// applySettingsAfterConnect moves all settings except startupParameters into a statement that runs
 // after connecting, at the cost of one round trip. That statement also enables TCP keepalive and pins search_path; see searchpath.Pinned.
 //
 // Through a transaction pooler the settings would leak to other clients, so they are applied only
 // after checking that the backend is not shared. A replication backend is never shared.
-func ApplySettingsAfterConnect(cfg *pgconn.Config) {
+func applySettingsAfterConnect(cfg *pgconn.Config) {
 	packet := make(map[string]string)
 	later := make(map[string]string)
 	for name, value := range cfg.RuntimeParams {

@@ -70,8 +70,7 @@ func ConnectURL(ctx context.Context, text string) (*pgx.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	ApplySettingsAfterConnect(&cfg.Config)
-	return pgx.ConnectConfig(ctx, cfg)
+	return connect(ctx, cfg)
 }
 
 // AdminConnectTimeout bounds the wait of ConnectAdmin for a host that does not answer.
@@ -86,10 +85,7 @@ func ConnectAdmin(ctx context.Context, text string) (*pgx.Conn, error) {
 
 	cfg.RuntimeParams["application_name"] = "walrelay"
 	cfg.ConnectTimeout = cmp.Or(cfg.ConnectTimeout, AdminConnectTimeout)
-	return OrStandby(cfg, func(cfg *pgx.ConnConfig) (*pgx.Conn, error) {
-		ApplySettingsAfterConnect(&cfg.Config)
-		return pgx.ConnectConfig(ctx, cfg)
-	})
+	return connectOrStandby(ctx, cfg)
 }
 
 func parseConnString(text string) (*pgx.ConnConfig, error) {

@@ -103,10 +103,10 @@ func (s Shape) compare(t definition) (d Damage) {
 	key := slices.Sorted(slices.Values(s.Key))
 	otherKeys := slices.DeleteFunc(slices.Clone(t.keys), func(k []string) bool { return slices.Equal(k, key) })
 	if len(otherKeys) == len(t.keys) && t.has(s.Key) {
-		add("no unique key on "+strings.Join(s.Key, ", "), "ADD UNIQUE ("+identList(s.Key)+")") // an ORM may have added its own primary key
+		add("no unique key on "+strings.Join(s.Key, ", "), "ADD UNIQUE ("+postgres.IdentList(s.Key)+")") // an ORM may have added its own primary key
 	}
 	if len(s.Unique) > 0 && len(otherKeys) == 0 && t.has(s.Unique) {
-		add("no unique key on "+strings.Join(s.Unique, ", "), "ADD UNIQUE ("+identList(s.Unique)+")")
+		add("no unique key on "+strings.Join(s.Unique, ", "), "ADD UNIQUE ("+postgres.IdentList(s.Unique)+")")
 	}
 
 	if name := s.Key[0]; s.Identity && t.lacksDefault(name) {
@@ -125,12 +125,4 @@ func (d definition) has(columns []string) bool {
 
 func (d definition) lacksDefault(column string) bool {
 	return slices.Contains(d.columns, column) && !slices.Contains(d.withDefault, column)
-}
-
-func identList(names []string) string {
-	quoted := make([]string, len(names))
-	for i, name := range names {
-		quoted[i] = postgres.Ident(name)
-	}
-	return strings.Join(quoted, ", ")
 }

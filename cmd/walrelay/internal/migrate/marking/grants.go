@@ -3,7 +3,6 @@ package marking
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"walrelay/postgres"
 	"walrelay/postgres/state"
@@ -45,12 +44,8 @@ func (s *survey) readGrants(ctx context.Context) error {
 	deadLetters := o.Table.DeadLetters().SQL()
 	rows := postgres.Query(ctx, s.conn, relayRolesSQL, s.info.TableOID, state.For(o).SQLName(), deadLetters, updated)
 	err := rows.ForEach([]any{&role, &columns, &noDelete, &noDeadLetters, &sequence}, func() error {
-		for i, name := range columns {
-			columns[i] = postgres.Ident(name)
-		}
-
 		if len(columns) > 0 {
-			grant("UPDATE ("+strings.Join(columns, ", ")+")", o.Table.SQL())
+			grant("UPDATE ("+postgres.IdentList(columns)+")", o.Table.SQL())
 		}
 		if noDelete && s.Retention {
 			grant("DELETE", o.Table.SQL())
