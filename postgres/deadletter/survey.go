@@ -96,17 +96,15 @@ func (st Store) Survey(ctx context.Context, conn *pgx.Conn, schema Schema, alive
 	sql := fmt.Sprintf("/* walrelay:survey */ SELECT ARRAY[%s] FROM %s e WHERE %s%s", strings.Join(counts, ", "), name.SQL(), inRangeSQL, st.andInShard())
 
 	s := Survey{alive: alive}
-	for _, r := range ranges {
-		if err := alive(ctx); err != nil {
-			return Survey{}, err
-		}
+	err = s.Each(ctx, ranges, func(r Range) error {
 		counted := countedRange{Range: r}
 		if err := postgres.Query(ctx, conn, sql, r.First, r.Last).Scan(&counted.rows); err != nil {
-			return Survey{}, fmt.Errorf("count the rows of %s: %w", name, err)
+			return fmt.Errorf("count the rows of %s: %w", name, err)
 		}
 		s.ranges = append(s.ranges, counted)
-	}
-	return s, nil
+		return nil
+	})
+	return s, err
 }
 
 // Count returns the number of dead letters of a kind.
