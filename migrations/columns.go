@@ -75,33 +75,34 @@ func (o Options) payloadType() uint32 {
 	return cmp.Or(map[string]uint32{"json": pgtype.JSONOID, "text": pgtype.TextOID, "bytea": pgtype.ByteaOID}[o.Payload], pgtype.JSONBOID)
 }
 
-// loadOutbox renders a variant of the first migration with the columns that the mappings need.
-func loadOutbox(name string, o Options) (Migration, error) {
-	t := o.newTable()
-	o.Columns = t.standard
-
-	pairs, err := placeholders(o)
-	if err != nil {
-		return Migration{}, err
+// loadOutbox renders the variant of the first migration that the options select, with the columns that the mappings need.
+func loadOutbox(o Options) Migration {
+	name := plainFile
+	if o.Partitioned {
+		name = partitionedFile
 	}
 
-	c := o.Columns
-	var present []string
+	t := o.newTable()
+	c := t.standard
+	present := make(map[string]bool)
 	for condition, column := range map[string]string{
 		"aggregate_type": c.AggregateType, "aggregate_id": c.AggregateID, "event_type": c.EventType, "payload": c.Payload, "headers": c.Headers,
 		"topic": c.Topic, "partition_key": c.PartitionKey, "created_at": c.CreatedAt, "published_at": c.PublishedAt,
 	} {
-		if column != decoder.None {
-			present = append(present, condition)
-		}
+		present[condition] = column != decoder.None
 	}
 
-	m, err := load(name, strings.NewReplacer(pairs...), present...)
+	o.Columns = c
+	fill := strings.NewReplacer(placeholders(o)...)
+	m := load(name, fill, present)
 	for _, column := range t.documents {
 		m.SQL += fmt.Sprintf("\nalter table %s add %s jsonb;\n", o.Table.SQL(), postgres.Ident(column))
 	}
+	if o.HOT { // not part of the checksum, because an operator may change the layout at any time
+		m.SQL += fill.Replace(embedded("hot.sql"))
+	}
 
-	return m, err
+	return m
 }
 
 // checkNewTable returns an error if the relay would refuse the new table, or if its layout needs a

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/postgres"
 	"walrelay/test/harness"
 )
 
@@ -206,7 +207,7 @@ func TestScriptsIgnoreOverloads(t *testing.T) {
 	if _, err := UnsafeFunctions(t.Context(), conn, o.Table); err != nil {
 		t.Error(err)
 	}
-	if got := db.Text(t, `select pg_catalog.has_table_privilege(`+literal(role)+`, 'outbox', 'delete')::text`); got != "true" {
+	if got := db.Text(t, `select pg_catalog.has_table_privilege(`+postgres.Literal(role)+`, 'outbox', 'delete')::text`); got != "true" {
 		t.Errorf("the role's DELETE privilege is %s", got)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -109,28 +108,21 @@ func (o Options) withInstalledPrefix(ctx context.Context, conn *pgx.Conn) (Optio
 	return o, err
 }
 
-// validateEmit rejects a prefix that is not safe in the function's body.
-func (o Options) validateEmit() error {
-	if !regexp.MustCompile("^[A-Za-z0-9_.-]*$").MatchString(o.MessagePrefix) {
-		return fmt.Errorf("message prefix %q is invalid: check REPLICATION_MESSAGE_PREFIX", o.MessagePrefix)
-	}
-	return nil
-}
-
 // loadEmit renders outbox_emit. Its checksum covers the settings, so that Up regenerates the
 // function when one of them changes.
-func loadEmit(o Options, pairs []string) (Migration, error) {
-	m, err := load(appendFile, strings.NewReplacer(slices.Concat(emitPlaceholders(o), pairs)...), "messages") // the first pair for a placeholder wins
+func loadEmit(o Options, pairs []string) Migration {
+	fill := strings.NewReplacer(slices.Concat(emitPlaceholders(o), pairs)...) // the first pair for a placeholder wins
+	m := load(appendFile, fill, map[string]bool{"messages": true})
 	sum := sha256.Sum256([]byte(m.SQL))
 	m.Name = emitName
 	m.checksum = hex.EncodeToString(sum[:])
-	return m, err
+	return m
 }
 
 func emitPlaceholders(o Options) []string {
-	return append(objectPlaceholders("Append", o.Table, emitSuffix), "{{.Prefix}}", literal(o.MessagePrefix),
-		"{{.Marker}}", markerStart+o.MessagePrefix, "{{.PrefixPattern}}", literal(prefixPattern),
-		"{{.StateLiteral}}", literal(stateTableOf(o.Table)), "{{.TableName}}", literal(o.Table.Name),
+	return append(objectPlaceholders("Append", o.Table, emitSuffix), "{{.Prefix}}", postgres.Literal(o.MessagePrefix),
+		"{{.Marker}}", markerStart+o.MessagePrefix, "{{.PrefixPattern}}", postgres.Literal(prefixPattern),
+		"{{.StateLiteral}}", postgres.Literal(stateTableOf(o.Table)), "{{.TableName}}", postgres.Literal(o.Table.Name),
 		"{{.IsEmitter}}", isEmitterSQL, "{{.HasTable}}", hasTableSQL, "{{.ColumnsHash}}", columnsHashSQL)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/test/harness"
 	"walrelay/test/staterow"
@@ -35,7 +36,7 @@ func recordSQL(o Options) string {
 	return fmt.Sprintf(`insert into %s (outbox, shard, table_oid, system_id, snapshot)
 		values (%s, `+staterow.Messages+`, 0, 0, '{"prefix": %q, "slot": %q, "max_bytes": 1000}')
 		on conflict (outbox, shard) do update set snapshot = excluded.snapshot`,
-		stateTableOf(o.Table), literal(o.Table.Name), o.MessagePrefix, o.Slot)
+		stateTableOf(o.Table), postgres.Literal(o.Table.Name), o.MessagePrefix, o.Slot)
 }
 
 func firstStartSQL(o Options) string { return createSlotSQL(o.Slot) + "; " + recordSQL(o) }

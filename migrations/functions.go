@@ -14,6 +14,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/rowstatus"
 	"walrelay/outbox"
+	"walrelay/postgres"
 )
 
 // functionsVersion is the version of the repeatable migrations, which run whenever
@@ -37,17 +38,20 @@ const (
 	searchPathFile = "functions/search_path.sql" // included by both as {{.SearchPath}}
 	batchFile      = "functions/append_many.sql" // included by appendFile as {{.Batch}}
 	messageFile    = "functions/message.sql"     // included by appendFile as {{.Message}}
+
+	notifyRepairFile   = "functions/notify.sql" // a PL/pgSQL block that substitutes safeChannel in an installed NOTIFY trigger
+	unsafeTriggersFile = "functions/unsafe_triggers.sql"
 )
 
 // includes lists the placeholders that stand for a file. A file may include those that follow it.
 var includes = [][2]string{
-	{"{{.SearchPath}}", searchPathFile}, {"{{.Batch}}", batchFile}, {"{{.Message}}", messageFile}, {"{{.NotifyRepair}}", "functions/notify.sql"},
-	{"{{.CheckTriggers}}", "functions/check_triggers.sql"}, // completes a block that declares the inputs of unsafeTriggersSQL
-	{"{{.UnsafeTriggers}}", "functions/unsafe_triggers.sql"},
+	{"{{.SearchPath}}", searchPathFile}, {"{{.Batch}}", batchFile}, {"{{.Message}}", messageFile}, {"{{.NotifyRepair}}", notifyRepairFile},
+	{"{{.CheckTriggers}}", "functions/check_triggers.sql"}, // completes a block that declares the inputs of unsafeTriggersFile
+	{"{{.UnsafeTriggers}}", unsafeTriggersFile},
 }
 
 // The NOTIFY trigger runs as the owner of outbox_append. Earlier releases joined text and an OID
-// with an operator that another role could overload, so notifyRepairSQL substitutes the expression.
+// with an operator that another role could overload, so notifyRepairFile substitutes the expression.
 const (
 	releasedChannel = "'walrelay_' || tg_relid"
 	safeChannel     = "pg_catalog.concat('walrelay_', tg_relid)"
@@ -62,44 +66,29 @@ const idLimit = 4096
 const inboxIDLimit = 2000
 
 // functions returns the repeatable migrations for producers and consumers.
-func functions(o Options, pairs []string) ([]Migration, error) {
+func functions(o Options) ([]Migration, error) {
 	producer, err := appendPlaceholders(o)
 	if err != nil {
 		return nil, err
 	}
 
-	consumer, err := inboxPlaceholders(outbox.Table{Schema: o.Table.Schema, Name: "inbox"})
-	if err != nil {
-		return nil, err
-	}
-
-	fill := strings.NewReplacer(slices.Concat(pairs, producer, consumer)...)
-	var all []Migration
-	for _, name := range []string{appendFile, inboxFile} {
-		m, err := load(name, fill, "rows")
-		if err != nil {
-			return nil, fmt.Errorf("read %s: %w", name, err)
-		}
-		all = append(all, m)
-	}
+	pairs := slices.Concat(placeholders(o), producer, inboxPlaceholders(outbox.Table{Schema: o.Table.Schema, Name: "inbox"}))
+	fill := strings.NewReplacer(pairs...)
+	all := []Migration{load(appendFile, fill, map[string]bool{"rows": true}), load(inboxFile, fill, nil)}
 
 	o.MessagePrefix = cmp.Or(o.MessagePrefix, o.unsafe.emit.Prefix)
-	if o.MessagePrefix == "" {
-		return all, nil
+	if o.MessagePrefix != "" {
+		all = append(all, loadEmit(o, pairs))
 	}
-
-	emit, err := loadEmit(o, slices.Concat(pairs, producer))
-	return append(all, emit), err
+	return all, nil
 }
 
 // Inbox returns the SQL that installs or upgrades an inbox. The database needs no outbox.
 func Inbox(table outbox.Table) (string, error) {
-	pairs, err := inboxPlaceholders(table)
-	if err != nil {
+	if err := cmp.Or(validateName(table.Schema), validateName(table.Name)); err != nil {
 		return "", err
 	}
-	m, err := load(inboxFile, strings.NewReplacer(pairs...))
-	return m.SQL, err
+	return load(inboxFile, strings.NewReplacer(inboxPlaceholders(table)...), nil).SQL, nil
 }
 
 func appendPlaceholders(o Options) ([]string, error) {
@@ -120,25 +109,19 @@ func appendPlaceholders(o Options) ([]string, error) {
 	}
 
 	return slices.Concat(objectPlaceholders("Append", o.Table, "_append"), objectPlaceholders("AppendMany", o.Table, "_append_many"), []string{
-		"{{.Name.EventID}}", literal(c.EventID), "{{.Name.AggregateType}}", literal(c.AggregateType),
-		"{{.Name.AggregateID}}", literal(c.AggregateID), "{{.Name.EventType}}", literal(c.EventType),
-		"{{.Name.Payload}}", literal(c.Payload), "{{.Name.Headers}}", literal(c.Headers),
-		"{{.Name.Topic}}", literal(c.Topic), "{{.Name.PartitionKey}}", literal(c.PartitionKey),
-		"{{.Name.CreatedAt}}", literal(c.CreatedAt), "{{.Name.PublishedAt}}", literal(c.PublishedAt),
+		"{{.Name.EventID}}", postgres.Literal(c.EventID), "{{.Name.AggregateType}}", postgres.Literal(c.AggregateType),
+		"{{.Name.AggregateID}}", postgres.Literal(c.AggregateID), "{{.Name.EventType}}", postgres.Literal(c.EventType),
+		"{{.Name.Payload}}", postgres.Literal(c.Payload), "{{.Name.Headers}}", postgres.Literal(c.Headers),
+		"{{.Name.Topic}}", postgres.Literal(c.Topic), "{{.Name.PartitionKey}}", postgres.Literal(c.PartitionKey),
+		"{{.Name.CreatedAt}}", postgres.Literal(c.CreatedAt), "{{.Name.PublishedAt}}", postgres.Literal(c.PublishedAt),
 		// Escaping the dollar sign keeps a value from closing the DO block's quotes.
-		"{{.Pending}}", literal(strings.ReplaceAll(string(pending), "$", fmt.Sprintf(`\u%04x`, '$'))),
-		"{{.ReleasedChannel}}", literal(releasedChannel), "{{.SafeChannel}}", literal(safeChannel),
+		"{{.Pending}}", postgres.Literal(strings.ReplaceAll(string(pending), "$", fmt.Sprintf(`\u%04x`, '$'))),
+		"{{.ReleasedChannel}}", postgres.Literal(releasedChannel), "{{.SafeChannel}}", postgres.Literal(safeChannel),
 		"{{.IDLimit}}", strconv.Itoa(idLimit),
 	}), nil
 }
 
-func inboxPlaceholders(t outbox.Table) ([]string, error) {
-	for _, name := range []string{t.Schema, t.Name} {
-		if err := validateName(name); err != nil {
-			return nil, err
-		}
-	}
-
+func inboxPlaceholders(t outbox.Table) []string {
 	pairs := []string{"{{.InboxIDLimit}}", strconv.Itoa(inboxIDLimit)}
 	for placeholder, suffix := range map[string]string{
 		"Inbox": "", "DeadLetters": "_dead_letter", "Origins": "_origin", "HashIndex": "_dead_letter_key", "OrderIndex": "_dead_letter_order",
@@ -148,7 +131,7 @@ func inboxPlaceholders(t outbox.Table) ([]string, error) {
 		pairs = append(pairs, objectPlaceholders(placeholder, t, suffix)...)
 	}
 
-	return pairs, nil
+	return pairs
 }
 
 // objectPlaceholders returns four spellings of the object that is named after table t: for comments,
@@ -156,7 +139,7 @@ func inboxPlaceholders(t outbox.Table) ([]string, error) {
 func objectPlaceholders(placeholder string, t outbox.Table, suffix string) []string {
 	t.Name = outbox.Suffixed(t.Name, suffix)
 	p := "{{." + placeholder
-	return []string{p + "}}", t.String(), p + "SQL}}", t.SQL(), p + "Literal}}", literal(t.SQL()), p + "Text}}", literal(t.Name)}
+	return []string{p + "}}", t.String(), p + "SQL}}", t.SQL(), p + "Literal}}", postgres.Literal(t.SQL()), p + "Text}}", postgres.Literal(t.Name)}
 }
 
 // functionNames returns the PL/pgSQL functions by which a repeatable migration is recognised, the main one first.

@@ -74,10 +74,11 @@ func TestDefaultTableAcceptsEmptyHeaders(t *testing.T) {
 			}
 
 			// PostgreSQL scans a table only to validate a constraint.
-			expect(t, conn, `select convalidated from pg_constraint where contype = 'c' and conrelid = `+literal(o.Table.SQL())+`::regclass`, fmt.Sprint(!c.existing))
+			expect(t, conn, `select convalidated from pg_constraint where contype = 'c' and conrelid = `+postgres.Literal(o.Table.SQL())+`::regclass`,
+				fmt.Sprint(!c.existing))
 			addDay(-20)
 			expect(t, conn, `select count(*) from pg_constraint where contype = 'c' and conrelid in (select relid from pg_partition_tree(`+
-				literal(o.Table.SQL())+`)) and pg_get_constraintdef(oid) !~ 'null'`, "0")
+				postgres.Literal(o.Table.SQL())+`)) and pg_get_constraintdef(oid) !~ 'null'`, "0")
 		}
 	})
 }

@@ -223,7 +223,7 @@ func TestKeywordsInLiteralsDoNotHideAutocommit(t *testing.T) {
 func installFirstVersion(t *testing.T, conn *pgx.Conn, o Options) {
 	t.Helper()
 	producer, _ := appendPlaceholders(o)
-	consumer, _ := inboxPlaceholders(inboxTable)
+	consumer := inboxPlaceholders(inboxTable)
 	pairs := slices.Concat(producer, consumer,
 		[]string{"{{.InboxLettersLiteral}}", `'public.inbox_dead_letter'`, "{{.InboxLettersIndex}}", `'inbox_dead_letter_key'`})
 

@@ -1,10 +1,11 @@
 // Package migrations renders and applies walrelay's SQL: the outbox table, its publication, the
 // relay's own tables, the SQL functions and a least-privilege role. Object names follow
 // OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. Users may rely only on Options and Up.
+//
+// Only Up accepts any connection. The other functions need one of package postgres, whose search_path is pinned.
 package migrations
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"embed"
@@ -13,6 +14,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,12 +32,6 @@ import (
 
 //go:embed *.sql functions/*.sql
 var files embed.FS
-
-// hotLayout extends the first migration. It is not part of the checksum, because an operator may
-// change the layout at any time.
-//
-//go:embed hot.sql
-var hotLayout string
 
 // bodyQuote is the dollar quote of the migrations' DO blocks. No name may contain it.
 const bodyQuote = "$walrelay$"
@@ -114,11 +110,7 @@ type Migration struct {
 
 // placeholders returns placeholder and value pairs for strings.NewReplacer. Columns and names
 // ending in SQL are quoted identifiers; names ending in Literal are string literals.
-func placeholders(o Options) ([]string, error) {
-	if err := o.validate(); err != nil {
-		return nil, err
-	}
-
+func placeholders(o Options) []string {
 	t := o.Table
 	c := o.Columns
 	event := c.EventID
@@ -138,16 +130,16 @@ func placeholders(o Options) ([]string, error) {
 		"{{.NotifyFunction}}", pgx.Identifier{t.Schema, outbox.Suffixed(t.Name, "_notify")}.Sanitize(),
 		"{{.State}}", t.Schema + "." + table.StateTableName, "{{.StateSQL}}", stateTableOf(t),
 		"{{.Letters}}", t.DeadLetters().String(), "{{.LettersSQL}}", t.DeadLetters().SQL(), "{{.LettersLiteral}}",
-		literal(t.DeadLetters().SQL()), "{{.IDLiteral}}", literal(c.ID),
+		postgres.Literal(t.DeadLetters().SQL()), "{{.IDLiteral}}", postgres.Literal(c.ID),
 		"{{.Publication}}", o.Publication, "{{.PublicationSQL}}", postgres.Ident(o.Publication),
 
 		// For daily partitions.
-		"{{.SequenceSQL}}", sequence, "{{.SequenceLiteral}}", literal(sequence),
+		"{{.SequenceSQL}}", sequence, "{{.SequenceLiteral}}", postgres.Literal(sequence),
 		"{{.DefaultSQL}}", pgx.Identifier{t.Schema, outbox.Suffixed(t.Name, "_default")}.Sanitize(),
-		"{{.TableLiteral}}", literal(t.SQL()), "{{.SchemaLiteral}}", literal(postgres.Ident(t.Schema)), "{{.EventIDLiteral}}", literal(postgres.Ident(c.EventID)),
-		"{{.DayPrefixLiteral}}", literal(table.DayPrefix(t.Name)), "{{.Storage}}", table.DayStorage, "{{.StorageLiteral}}", literal(table.DayStorage),
-		"{{.DaysAhead}}", strconv.Itoa(table.DaysAhead),
-	}, nil
+		"{{.TableLiteral}}", postgres.Literal(t.SQL()), "{{.SchemaLiteral}}", postgres.Literal(postgres.Ident(t.Schema)),
+		"{{.EventIDLiteral}}", postgres.Literal(postgres.Ident(c.EventID)), "{{.DayPrefixLiteral}}", postgres.Literal(table.DayPrefix(t.Name)),
+		"{{.Storage}}", table.DayStorage, "{{.StorageLiteral}}", postgres.Literal(table.DayStorage), "{{.DaysAhead}}", strconv.Itoa(table.DaysAhead),
+	}
 }
 
 // hasOneID reports whether the row id is also the event id.
@@ -167,10 +159,8 @@ func (o Options) validate() error {
 		return errors.New("--hot cannot be combined with --partitioned, because polling it needs an identity column: omit one of them")
 	case o.HOT && cmp.Or(o.After, checkpoint.Mark) != checkpoint.Mark:
 		return fmt.Errorf("--hot speeds up updates, but RELAY_AFTER_PUBLISH=%s updates no rows: omit --hot", o.After)
-	}
-
-	if err := o.validateEmit(); err != nil {
-		return err
+	case !regexp.MustCompile("^[A-Za-z0-9_.-]*$").MatchString(o.MessagePrefix): // it becomes part of a function's body
+		return fmt.Errorf("message prefix %q is invalid: check REPLICATION_MESSAGE_PREFIX", o.MessagePrefix)
 	}
 
 	c := o.Columns
@@ -213,54 +203,20 @@ func validateCharacters(name string) error {
 
 // All returns the migrations in order.
 func All(o Options) ([]Migration, error) {
-	pairs, err := placeholders(o)
-	if err != nil {
+	if err := o.validate(); err != nil {
 		return nil, err
 	}
 
-	fill := strings.NewReplacer(pairs...)
-	sources, err := fs.Glob(files, "0*.sql") // Glob sorts by name, and so by version
-	if err != nil {
-		return nil, err
+	all := []Migration{loadOutbox(o)}
+	fill := strings.NewReplacer(placeholders(o)...)
+	names, _ := fs.Glob(files, "0*.sql") // sorted by name, and so by version; only an invalid pattern fails
+	for _, name := range names {
+		if name != plainFile && name != partitionedFile {
+			all = append(all, load(name, fill, map[string]bool{"oneid": o.hasOneID()}))
+		}
 	}
 
-	other := partitionedFile
-	if o.Partitioned {
-		other = plainFile
-	}
-
-	var conditions []string
-	if o.hasOneID() {
-		conditions = []string{"oneid"}
-	}
-
-	var all []Migration
-	for _, name := range sources {
-		if name == other {
-			continue
-		}
-
-		var m Migration
-		if name == plainFile || name == partitionedFile {
-			m, err = loadOutbox(name, o)
-		} else {
-			m, err = load(name, fill, conditions...)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("read migration %s: %w", name, err)
-		}
-		if m.version != len(all)+1 {
-			return nil, fmt.Errorf("migration %s: number %d was expected", name, len(all)+1)
-		}
-		if name == plainFile && o.HOT {
-			m.SQL += fill.Replace(hotLayout)
-		}
-
-		m.checksum = cmp.Or(releasedChecksums[name], m.checksum)
-		all = append(all, m)
-	}
-
-	functions, err := functions(o, pairs)
+	functions, err := functions(o)
 	return append(all, functions...), err
 }
 
@@ -269,45 +225,37 @@ func (o Options) wants(m Migration) bool {
 	return !m.optional || m.Name == emitName || o.unsafe.has(m) || m.version == notifyVersion && o.Notify || m.version == functionsVersion && o.Functions
 }
 
-// load renders a file. The conditions select among its conditional lines (see filterLines).
-func load(name string, fill *strings.Replacer, conditions ...string) (Migration, error) {
-	source, err := files.ReadFile(name)
+// embedded returns the text of one of the package's files.
+func embedded(name string) string {
+	text, err := files.ReadFile(name)
 	if err != nil {
-		return Migration{}, err
+		panic(err)
 	}
+	return string(text)
+}
 
-	enabled := map[string]bool{}
-	for _, condition := range conditions {
-		enabled[condition] = true
-	}
-
-	source = []byte(filterLines(string(source), enabled))
+// load renders a file. The conditions select among its conditional lines (see filterLines).
+func load(name string, fill *strings.Replacer, conditions map[string]bool) Migration {
+	source := filterLines(embedded(name), conditions)
 	for _, include := range includes {
-		included, err := files.ReadFile(include[1])
-		if err != nil {
-			return Migration{}, err
-		}
-		source = bytes.Replace(source, []byte(include[0]+"\n"), included, 1)
+		source = strings.Replace(source, include[0]+"\n", embedded(include[1]), 1)
 	}
 
-	return render(name, string(source), fill)
+	m := render(name, source, fill)
+	m.checksum = cmp.Or(releasedChecksums[name], m.checksum)
+	return m
 }
 
 // render replaces the placeholders in the text of a file.
-func render(name, source string, fill *strings.Replacer) (_ Migration, err error) {
+func render(name, source string, fill *strings.Replacer) Migration {
 	text := fill.Replace(source)
-	version := functionsVersion
-	if number, _, numbered := strings.Cut(name, "_"); numbered {
-		version, err = strconv.Atoi(number)
-		if err != nil {
-			return Migration{}, err
-		}
-	}
+	number, _, _ := strings.Cut(name, "_")
+	version, _ := strconv.Atoi(number) // functionsVersion if the name has no number
 
 	first, _, _ := strings.Cut(text, "\n")
 	makes, found := strings.CutPrefix(first, "-- makes: ")
 	if !found {
-		return Migration{}, errors.New(`its first line is not "-- makes: …"`)
+		panic(`migrations: the first line is not "-- makes: …" in ` + name)
 	}
 
 	sum := sha256.Sum256([]byte(source))
@@ -315,7 +263,7 @@ func render(name, source string, fill *strings.Replacer) (_ Migration, err error
 		version: version, Name: strings.TrimSuffix(path.Base(name), ".sql"), Makes: makes, SQL: text,
 		optional: version == notifyVersion || version == functionsVersion,
 		checksum: hex.EncodeToString(sum[:]),
-	}, nil
+	}
 }
 
 // tableVersion is the migration that creates the outbox.
@@ -327,11 +275,9 @@ const notifyVersion = 3
 // Role returns the SQL that creates a least-privilege role for a relay with the given
 // RELAY_AFTER_PUBLISH: mark, delete or keep.
 func Role(o Options, role, afterPublish string) (string, error) {
-	pairs, err := placeholders(o)
-	if err != nil {
+	if err := o.validate(); err != nil {
 		return "", err
 	}
-
 	if err := validateName(role); err != nil {
 		return "", err
 	}
@@ -340,11 +286,6 @@ func Role(o Options, role, afterPublish string) (string, error) {
 	case "mark", "delete", "keep":
 	default:
 		return "", fmt.Errorf("after publish %q: choose mark, delete or keep", afterPublish)
-	}
-
-	source, err := files.ReadFile("role.sql")
-	if err != nil {
-		return "", err
 	}
 
 	enabled := map[string]bool{
@@ -368,13 +309,13 @@ func Role(o Options, role, afterPublish string) (string, error) {
 		if err := validateName(name); err != nil {
 			return "", err
 		}
-		optional[i] = literal(name)
+		optional[i] = postgres.Literal(name)
 	}
 
-	pairs = append(pairs, "{{.OptionalLiterals}}", strings.Join(optional, ", "), "{{.RowID}}", postgres.Ident(o.Columns.ID))
+	pairs := append(placeholders(o), "{{.OptionalLiterals}}", strings.Join(optional, ", "), "{{.RowID}}", postgres.Ident(o.Columns.ID))
 	pairs = append(pairs, "{{.Marked}}", marked, "{{.RoleName}}", role, "{{.Role}}", postgres.Ident(role),
-		"{{.RoleLiteral}}", literal(role), "{{.AfterPublish}}", afterPublish)
-	return strings.NewReplacer(pairs...).Replace(filterLines(string(source), enabled)), nil
+		"{{.RoleLiteral}}", postgres.Literal(role), "{{.AfterPublish}}", afterPublish)
+	return strings.NewReplacer(pairs...).Replace(filterLines(embedded("role.sql"), enabled)), nil
 }
 
 // requiresPublishedAt reports whether the outbox must have published_at, so that the SQL of "migrate role" can name it
@@ -397,14 +338,13 @@ func (o Options) updatedColumns(afterPublish string) (string, error) {
 		names = append(names, o.Columns.ID)
 	}
 
-	for i, name := range names {
+	for _, name := range names {
 		if err := validateName(name); err != nil {
 			return "", err
 		}
-		names[i] = postgres.Ident(name)
 	}
 
-	return strings.Join(names, ", "), nil
+	return postgres.IdentList(names), nil
 }
 
 // filterLines drops each line with a prefix such as [mark retention] unless all its conditions are
@@ -422,6 +362,3 @@ func filterLines(source string, enabled map[string]bool) string {
 	}
 	return out.String()
 }
-
-// literal quotes s as an SQL string. It assumes standard_conforming_strings.
-func literal(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }

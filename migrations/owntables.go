@@ -2,7 +2,6 @@ package migrations
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -33,19 +32,13 @@ func CreateDeadLetters(ctx context.Context, conn *pgx.Conn, o Options) error {
 // create applies migrations in one transaction, under the same advisory lock as Up. It does not
 // record them in walrelay_migrations, which another role may own. A later Up finds the tables and
 // leaves them unchanged.
-func create(ctx context.Context, conn *pgx.Conn, o Options, versions ...int) (err error) {
-	restore, err := postgres.PinSearchPath(ctx, conn)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, restore()) }()
-
+func create(ctx context.Context, conn *pgx.Conn, o Options, versions ...int) error {
 	all, err := All(o)
 	if err != nil {
 		return err
 	}
 
-	sql := "/* walrelay:create-table */ select pg_advisory_xact_lock(" + lockKey(literal(o.Table.Schema)) + ");\n"
+	sql := "/* walrelay:create-table */ select pg_advisory_xact_lock(" + lockKey(postgres.Literal(o.Table.Schema)) + ");\n"
 	for _, m := range all {
 		if slices.Contains(versions, m.version) {
 			sql += m.SQL

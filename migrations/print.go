@@ -3,7 +3,6 @@ package migrations
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -32,13 +31,7 @@ func Print(o Options) (string, error) {
 
 // PrintMissing returns one statement that applies the pending migrations, converts the enum columns of an empty dead-letter table,
 // and relaxes the check on headers that an earlier release has created. If there is nothing to do, it returns only comments.
-func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (_ string, err error) {
-	restore, err := postgres.PinSearchPath(ctx, conn)
-	if err != nil {
-		return "", err
-	}
-	defer func() { err = errors.Join(err, restore()) }()
-
+func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (string, error) {
 	steps, err := Status(ctx, conn, o)
 	if err != nil {
 		return "", err
@@ -154,5 +147,5 @@ if exists (select from pg_publication p where pubname = %s and pubinsert and pub
 end if;
 %send
 $walrelay$;
-`, comment, literal(o.Publication), postgres.Ident(o.Publication), o.Table.SQL(), create)
+`, comment, postgres.Literal(o.Publication), postgres.Ident(o.Publication), o.Table.SQL(), create)
 }

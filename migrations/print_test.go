@@ -127,16 +127,8 @@ func loadReleased(t *testing.T, name string, o Options, more ...string) Migratio
 		t.Fatal(err)
 	}
 
-	pairs, err := placeholders(o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	pairs = append(pairs, "{{.OneID}}", fmt.Sprint(o.hasOneID()))
-	m, err := render(name, string(source), strings.NewReplacer(append(pairs, more...)...))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return m
+	pairs := append(placeholders(o), "{{.OneID}}", fmt.Sprint(o.hasOneID()))
+	return render(name, string(source), strings.NewReplacer(append(pairs, more...)...))
 }
 
 // All releases record the same checksum for a numbered migration, so it must have the same effect in all of them.

@@ -71,7 +71,7 @@ func TestRoleReportsPrivilegesInsteadOfRevokingThem(t *testing.T) {
 	o.Retention = true
 	exec(t, conn, roleSQL(t, o, role, "mark"))
 	privileges := strings.ReplaceAll(`concat_ws(' ', has_table_privilege(ROLE, 'outbox', 'delete'),
-		has_column_privilege(ROLE, 'outbox', 'published_at', 'update'), has_table_privilege(ROLE, 'outbox_dead_letter', 'insert'))`, "ROLE", literal(role))
+		has_column_privilege(ROLE, 'outbox', 'published_at', 'update'), has_table_privilege(ROLE, 'outbox_dead_letter', 'insert'))`, "ROLE", postgres.Literal(role))
 
 	for after, want := range map[string]int{"delete": 0, "mark": 1, "keep": 3} {
 		revokes = nil
@@ -110,7 +110,7 @@ func TestRoleWithOptionalPublishedAt(t *testing.T) {
 		exec(t, conn, "alter table outbox "+step.change)
 		exec(t, conn, sql)
 		got := db.Text(t, `select string_agg(attname, ' ' order by attnum) from pg_attribute
-			where attrelid = 'outbox'::regclass and has_column_privilege(`+literal(db.Name)+`, attrelid, attnum, 'UPDATE')`)
+			where attrelid = 'outbox'::regclass and has_column_privilege(`+postgres.Literal(db.Name)+`, attrelid, attnum, 'UPDATE')`)
 		if got != step.want {
 			t.Errorf("%s: the role can update %q, want %q", step.change, got, step.want)
 		}

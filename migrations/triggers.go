@@ -2,27 +2,17 @@ package migrations
 
 import (
 	"context"
-	_ "embed"
 	"fmt"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/outbox"
+	"walrelay/postgres"
 )
 
-// unsafeTriggersSQL is a query that takes written_tables and written_events, a mask for pg_trigger.tgtype.
-// The installers declare them as variables.
-//
-//go:embed functions/unsafe_triggers.sql
-var unsafeTriggersSQL string
-
-// notifyRepairSQL is a PL/pgSQL block that substitutes safeChannel in an installed NOTIFY trigger.
-//
-//go:embed functions/notify.sql
-var notifyRepairSQL string
-
-// Values of written_events.
+// The query of unsafeTriggersFile takes written_tables and written_events, a mask for pg_trigger.tgtype. The installers
+// declare them as variables. These are values of written_events.
 const (
 	insertEvent = 4
 	anyEvent    = -1
@@ -40,7 +30,7 @@ type UnsafeTrigger struct {
 func UnsafeTriggers(ctx context.Context, conn *pgx.Conn, table outbox.Table) (all []UnsafeTrigger, err error) {
 	inbox := func(suffix string) string { return outbox.Table{Schema: table.Schema, Name: "inbox" + suffix}.SQL() }
 	query := strings.NewReplacer("written_tables", "array(select to_regclass(name) from unnest($1::text[]) name)", "written_events", "$2::int").
-		Replace(unsafeTriggersSQL)
+		Replace(embedded(unsafeTriggersFile))
 	for _, writer := range []struct {
 		migration string
 		tables    []string
@@ -89,8 +79,8 @@ func planNotifyRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step)
 		return step, err
 	}
 
-	block := strings.NewReplacer("{{.TableLiteral}}", literal(o.Table.SQL()),
-		"{{.ReleasedChannel}}", literal(releasedChannel), "{{.SafeChannel}}", literal(safeChannel)).Replace(notifyRepairSQL)
+	block := strings.NewReplacer("{{.TableLiteral}}", postgres.Literal(o.Table.SQL()),
+		"{{.ReleasedChannel}}", postgres.Literal(releasedChannel), "{{.SafeChannel}}", postgres.Literal(safeChannel)).Replace(embedded(notifyRepairFile))
 	step.State = Pending
 	step.SQL = block
 	step.optional = false

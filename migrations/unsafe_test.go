@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/postgres"
 	"walrelay/test/harness"
 )
 
@@ -23,9 +24,9 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 		return string(source)
 	}
 
-	common, _ := placeholders(o)
+	common := placeholders(o)
 	producer, _ := appendPlaceholders(o)
-	consumer, _ := inboxPlaceholders(inboxTable)
+	consumer := inboxPlaceholders(inboxTable)
 	include := strings.NewReplacer("{{.SearchPath}}\n", read("search_path"), "{{.Batch}}\n", read("append_many"), "{{.Message}}\n", read("message"))
 	install := func(name, condition string, own []string) {
 		source := include.Replace(filterLines(read(name), map[string]bool{condition: true}))
@@ -36,8 +37,8 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 	install("inbox", "rows", []string{"{{.DeadLettersIndex}}", `'inbox_dead_letter_key'`})
 	if o.MessagePrefix != "" {
 		marker := "-- walrelay: prefix=" + o.MessagePrefix + " slot=" + o.Slot + " slot_prefix="
-		install("append", "messages", append([]string{"{{.Marker}}", marker, "{{.MarkerPattern}}", literal(prefixPattern),
-			"{{.Slot}}", literal(o.Slot), "{{.SlotPrefix}}", "''"}, emitPlaceholders(o)...))
+		install("append", "messages", append([]string{"{{.Marker}}", marker, "{{.MarkerPattern}}", postgres.Literal(prefixPattern),
+			"{{.Slot}}", postgres.Literal(o.Slot), "{{.SlotPrefix}}", "''"}, emitPlaceholders(o)...))
 	}
 }
 

@@ -104,11 +104,7 @@ type tablesError struct {
 }
 
 func (e *tablesError) Error() string {
-	var lines []string
-	for _, line := range e.lines {
-		lines = append(lines, strings.ReplaceAll(line, "\n", "\n  "))
-	}
-	return strings.Join(lines, "\n  ")
+	return strings.ReplaceAll(strings.Join(e.lines, "\n"), "\n", "\n  ")
 }
 
 func (e *tablesError) Unwrap() []error { return e.causes }

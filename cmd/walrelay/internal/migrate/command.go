@@ -45,7 +45,6 @@ Run it as a role with CREATE on the schema and the database. The relay needs few
 }
 
 func newUpCommand() *cobra.Command {
-	var f migrateFlags
 	cmd := &cobra.Command{
 		Use:   "up",
 		Short: "Apply pending migrations",
@@ -74,7 +73,7 @@ replaced even without --functions.
 With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced/logical-messages.md.`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, cfg config.Config, o migrations.Options) error {
+			return withDatabase(cmd, func(ctx context.Context, conn *pgx.Conn, cfg config.Config, o migrations.Options) error {
 				steps, err := schema.Up(ctx, conn, cfg, o, cli.NewLogger(config.Log{}, cmd.ErrOrStderr()))
 				printSteps(cmd.OutOrStdout(), steps, o.Table)
 				if len(steps) > 0 && steps[0].Changed && !o.OneOfMany {
@@ -88,7 +87,7 @@ With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced
 		},
 	}
 
-	f.add(cmd)
+	addFlags(cmd)
 	cmd.Flags().Bool("allow-partial", false, "with OUTBOX_TABLES, exit with code 0 if only some tables fail")
 	return cmd
 }
@@ -99,7 +98,7 @@ func newStatusCommand() *cobra.Command {
 		Short: "List applied and pending migrations",
 		Args:  cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return withDatabase(cmd.Context(), migrateFlags{}, func(ctx context.Context, conn *pgx.Conn, _ config.Config, o migrations.Options) error {
+			return withDatabase(cmd, func(ctx context.Context, conn *pgx.Conn, _ config.Config, o migrations.Options) error {
 				steps, err := migrations.Status(ctx, conn, o)
 				printSteps(cmd.OutOrStdout(), steps, o.Table)
 				return errors.Join(err, printServerNotes(ctx, cmd.OutOrStdout(), conn, o))
@@ -109,7 +108,6 @@ func newStatusCommand() *cobra.Command {
 }
 
 func newPrintCommand() *cobra.Command {
-	var f migrateFlags
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "print",
@@ -120,7 +118,7 @@ or if DATABASE_URL is not set, it prints all migrations without connecting.`,
   walrelay migrate print | psql "$DATABASE_URL" -1 -v ON_ERROR_STOP=1`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			sql, err := missingSQL(cmd.Context(), f, all, cmd.ErrOrStderr())
+			sql, err := missingSQL(cmd, all)
 			if err != nil {
 				return err
 			}
@@ -129,17 +127,18 @@ or if DATABASE_URL is not set, it prints all migrations without connecting.`,
 		},
 	}
 
-	f.add(cmd)
+	addFlags(cmd)
 	cmd.Flags().BoolVar(&all, "all", false, "print all migrations without connecting to the database")
 	return cmd
 }
 
-func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer) (sql string, err error) {
-	cfg, o, err := migrateOptions(f, true)
+func missingSQL(cmd *cobra.Command, all bool) (sql string, err error) {
+	ctx := cmd.Context()
+	cfg, o, err := loadOptions(cmd, os.Environ())
 	if err != nil || all {
 		// Print all migrations without connecting. If err is anything but a missing DATABASE_URL, the
 		// second call returns it again.
-		_, o, err = migrateOptions(f, false)
+		_, o, err = loadOptions(cmd, os.Environ(), "DATABASE_URL")
 		if err != nil {
 			return "", err
 		}
@@ -148,7 +147,7 @@ func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer)
 
 	conn, err := postgres.ConnectAdmin(ctx, cfg.Database.URL)
 	if err != nil {
-		fmt.Fprintf(stderr, "walrelay: printing all migrations because the database is unavailable: %v\n", err)
+		fmt.Fprintf(cmd.ErrOrStderr(), "walrelay: printing all migrations because the database is unavailable: %v\n", err)
 		return migrations.Print(o)
 	}
 	defer func() { err = errors.Join(err, conn.Close(context.WithoutCancel(ctx))) }()
@@ -196,7 +195,7 @@ Run "walrelay migrate up" first: only the table's owner can create the publicati
   RELAY_AFTER_PUBLISH=delete walrelay migrate role --name outbox_relay`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			cfg, o, err := migrateOptions(migrateFlags{}, false)
+			cfg, o, err := loadOptions(cmd, os.Environ(), "DATABASE_URL")
 			if err != nil {
 				return err
 			}
@@ -221,49 +220,18 @@ Run "walrelay migrate up" first: only the table's owner can create the publicati
 	return cmd
 }
 
-// migrateFlags are the flags that up and print share.
-type migrateFlags struct {
-	payload     string
-	notify      bool
-	partitioned bool
-	hot         bool
-	functions   bool
+// addFlags defines the flags that up and print share.
+func addFlags(cmd *cobra.Command) {
+	cmd.Flags().String("payload", "", "type of the payload column: jsonb, json, text or bytea (default jsonb)")
+	cmd.Flags().Bool("notify", false, "create the NOTIFY trigger that wakes a polling relay")
+	cmd.Flags().Bool("functions", false, "install or upgrade the SQL functions for producers and consumers")
+	cmd.Flags().Bool("partitioned", false, "create the table with daily partitions")
+	cmd.Flags().Bool("hot", false, "create the table for HOT updates: faster marking, twice the size")
 }
 
-func (f *migrateFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.payload, "payload", "", "type of the payload column: jsonb, json, text or bytea (default jsonb)")
-	cmd.Flags().BoolVar(&f.notify, "notify", false, "create the NOTIFY trigger that wakes a polling relay")
-	cmd.Flags().BoolVar(&f.functions, "functions", false, "install or upgrade the SQL functions for producers and consumers")
-	cmd.Flags().BoolVar(&f.partitioned, "partitioned", false, "create the table with daily partitions")
-	cmd.Flags().BoolVar(&f.hot, "hot", false, "create the table for HOT updates: faster marking, twice the size")
-}
-
-// flagsOf returns the values of the flags that add has defined for cmd.
-func flagsOf(cmd *cobra.Command) migrateFlags {
-	value := func(name string) string { return cmd.Flag(name).Value.String() }
-	return migrateFlags{
-		payload:     value("payload"),
-		notify:      value("notify") == "true",
-		partitioned: value("partitioned") == "true",
-		hot:         value("hot") == "true",
-		functions:   value("functions") == "true",
-	}
-}
-
-// migrateOptions loads the settings. KAFKA_BROKERS is optional, and so is DATABASE_URL unless the
-// command connects.
-func migrateOptions(f migrateFlags, connects bool) (config.Config, migrations.Options, error) {
-	return optionsFrom(os.Environ(), f, connects)
-}
-
-// optionsFrom is migrateOptions for the variables of a pipeline.
-func optionsFrom(environ []string, f migrateFlags, connects bool) (config.Config, migrations.Options, error) {
-	optional := []string{"KAFKA_BROKERS"}
-	if !connects {
-		optional = append(optional, "DATABASE_URL")
-	}
-
-	cfg, _, err := config.Load(environ, optional...)
+// loadOptions loads the settings, of which KAFKA_BROKERS is always optional, and the flags of addFlags if cmd has them.
+func loadOptions(cmd *cobra.Command, environ []string, optional ...string) (config.Config, migrations.Options, error) {
+	cfg, _, err := config.Load(environ, append(optional, "KAFKA_BROKERS")...)
 	if err != nil {
 		return cfg, migrations.Options{}, err
 	}
@@ -273,11 +241,11 @@ func optionsFrom(environ []string, f migrateFlags, connects bool) (config.Config
 		return cfg, o, err
 	}
 
-	o.Payload = f.payload
-	o.Notify = f.notify
-	o.Partitioned = f.partitioned
-	o.HOT = f.hot
-	o.Functions = f.functions
+	o.Payload, _ = cmd.Flags().GetString("payload")
+	o.Notify, _ = cmd.Flags().GetBool("notify")
+	o.Partitioned, _ = cmd.Flags().GetBool("partitioned")
+	o.HOT, _ = cmd.Flags().GetBool("hot")
+	o.Functions, _ = cmd.Flags().GetBool("functions")
 	if _, err := migrations.All(o); err != nil {
 		return cfg, o, &cli.UsageError{Err: err}
 	}
@@ -285,8 +253,9 @@ func optionsFrom(environ []string, f migrateFlags, connects bool) (config.Config
 	return cfg, o, nil
 }
 
-func withDatabase(ctx context.Context, f migrateFlags, do func(context.Context, *pgx.Conn, config.Config, migrations.Options) error) (err error) {
-	cfg, o, err := migrateOptions(f, true)
+func withDatabase(cmd *cobra.Command, do func(context.Context, *pgx.Conn, config.Config, migrations.Options) error) (err error) {
+	ctx := cmd.Context()
+	cfg, o, err := loadOptions(cmd, os.Environ())
 	if err != nil {
 		return err
 	}

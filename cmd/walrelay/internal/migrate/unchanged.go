@@ -1,7 +1,6 @@
 package migrate
 
 import (
-	"context"
 	"io"
 
 	"github.com/jackc/pgx/v5"
@@ -21,8 +20,7 @@ type report func(io.Writer)
 // findUnchanged checks several tables at a time, and returns the reports of those for which "migrate up" has nothing
 // to do, by pipeline. It ignores errors, because the migration of such a table then reports them.
 func findUnchanged(cmd *cobra.Command, tables []config.Pipeline) map[string]report {
-	flags := flagsOf(cmd)
-	if flags.functions { // it replaces the functions of every table
+	if functions, _ := cmd.Flags().GetBool("functions"); functions { // it replaces the functions of every table
 		return nil
 	}
 
@@ -41,7 +39,7 @@ func findUnchanged(cmd *cobra.Command, tables []config.Pipeline) map[string]repo
 	ctx := cmd.Context()
 	check := func(p config.Pipeline) (r report, err error) {
 		err = pool.With(ctx, func(conn *pgx.Conn) error {
-			r, err = checkUnchanged(ctx, conn, p, flags)
+			r, err = checkUnchanged(cmd, conn, p)
 			return err
 		})
 		return r, err
@@ -53,8 +51,8 @@ func findUnchanged(cmd *cobra.Command, tables []config.Pipeline) map[string]repo
 }
 
 // checkUnchanged returns nil unless the table is up to date.
-func checkUnchanged(ctx context.Context, conn *pgx.Conn, p config.Pipeline, flags migrateFlags) (report, error) {
-	cfg, o, err := optionsFrom(p.Environ, flags, true)
+func checkUnchanged(cmd *cobra.Command, conn *pgx.Conn, p config.Pipeline) (report, error) {
+	cfg, o, err := loadOptions(cmd, p.Environ)
 	if err != nil {
 		return nil, err
 	}
@@ -65,12 +63,12 @@ func checkUnchanged(ctx context.Context, conn *pgx.Conn, p config.Pipeline, flag
 		return nil, err
 	}
 
-	current, err := migrations.CheckUpToDate(ctx, conn, o)
+	current, err := migrations.CheckUpToDate(cmd.Context(), conn, o)
 	if current == nil {
 		return nil, err
 	}
 
-	notes, err := migrations.ServerNotes(ctx, conn, o)
+	notes, err := migrations.ServerNotes(cmd.Context(), conn, o)
 	if err != nil {
 		return nil, err
 	}
