@@ -105,9 +105,9 @@ func Apply(ctx context.Context, conn *pgx.Conn, log *slog.Logger, c Change) erro
 		case err == nil:
 			log.Info(message, "slot", c.Slot, "database", u.database, "confirmed_lsn", u.confirmed.String(), "reason", c.Reason)
 			return nil
-		case code(err) == pgerrcode.UndefinedObject && c.AdvanceTo == 0: // dropped concurrently
+		case postgres.HasCode(err, pgerrcode.UndefinedObject) && c.AdvanceTo == 0: // dropped concurrently
 			return nil
-		case code(err) != pgerrcode.ObjectInUse || time.Since(start) > releaseTimeout: // ObjectInUse: the slot is active
+		case !postgres.HasCode(err, pgerrcode.ObjectInUse) || time.Since(start) > releaseTimeout: // ObjectInUse: the slot is active
 			return fmt.Errorf("%s slot %q: %w", verb, c.Slot, err)
 		}
 

@@ -2,7 +2,6 @@ package slot
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -136,24 +135,19 @@ const freeSlotAdvice = "raise max_replication_slots, or ask the owners of the sl
 
 // slotError explains why the slot could not be created.
 func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error {
-	pg, answered := errors.AsType[*pgconn.PgError](err)
-	if !answered {
-		return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
-	}
-
-	switch pg.Code {
-	case pgerrcode.ConfigurationLimitExceeded:
+	switch {
+	case postgres.HasCode(err, pgerrcode.ConfigurationLimitExceeded):
 		return &postgres.ModeError{
 			Cause:  postgres.CauseNoSlot,
 			Reason: "every replication slot of the server is in use",
 			Remedy: freeSlotAdvice,
 			Err:    err,
 		}
-	case pgerrcode.SyntaxError:
+	case postgres.HasCode(err, pgerrcode.SyntaxError):
 		return postgres.ReplicationCommandError(m.Outbox.Database, err)
-	case pgerrcode.InsufficientPrivilege:
+	case postgres.HasCode(err, pgerrcode.InsufficientPrivilege):
 		return postgres.NoReplicationError(m.Outbox.Database.User, err)
-	case pgerrcode.QueryCanceled:
+	case postgres.HasCode(err, pgerrcode.QueryCanceled):
 		return fmt.Errorf("slot %q could not be created within %v (%w): it waits for %s", m.Names.Slot(), createTimeout, err, blocker(ctx, sql))
 	}
 

@@ -6,6 +6,8 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
+
+	"walrelay/postgres"
 )
 
 // These limit IsDrained to a few seconds of decoding.
@@ -24,8 +26,8 @@ SELECT CASE WHEN (SELECT pg_current_wal_lsn() - restart_lsn FROM pg_replication_
    FROM pg_logical_slot_peek_binary_changes($1, NULL, %[2]d, 'proto_version', '1', 'publication_names', quote_ident($2))) END`,
 		maxPeekBytes, maxPeekMessages)
 	err := asLoginRole(ctx, conn, func() error { return conn.QueryRow(ctx, sql, name, publication).Scan(&drained) })
-	if code(err) == pgerrcode.UndefinedObject { // either the slot or, at its position, the publication does not exist
+	if postgres.HasCode(err, pgerrcode.UndefinedObject) { // either the slot or, at its position, the publication does not exist
 		_ = conn.QueryRow(ctx, "/* walrelay:slot-gone */ SELECT NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1)", name).Scan(&contended)
 	}
-	return err == nil && drained, contended || code(err) == pgerrcode.ObjectInUse
+	return err == nil && drained, contended || postgres.HasCode(err, pgerrcode.ObjectInUse)
 }

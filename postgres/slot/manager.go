@@ -39,11 +39,19 @@ func (m *Manager) Owner() Owner {
 // CheckSlot returns an error if the relay cannot stream from the existing slot. It advises replacing
 // the slot only if it belongs to this outbox.
 func (m *Manager) CheckSlot(ctx context.Context, conn *pgx.Conn, status Status, database string) error {
-	unusable := m.checkUsable(status, database)
-	if _, foreign := errors.AsType[*postgres.FatalError](unusable); foreign {
-		return unusable
+	var owner string
+	switch {
+	case status.Plugin == "":
+		owner = "another application: it is a physical slot"
+	case status.Plugin != "pgoutput":
+		owner = fmt.Sprintf("another application: its plugin is %q, not pgoutput", status.Plugin)
+	case status.slotDatabase != database:
+		owner = fmt.Sprintf("database %q, not to %q", status.slotDatabase, database)
+	default:
+		return cmp.Or(m.checkOwner(ctx, conn, status), m.checkUsable(status))
 	}
-	return cmp.Or(m.checkOwner(ctx, conn, status), unusable)
+
+	return &postgres.FatalError{Reason: fmt.Sprintf("slot %q belongs to %s", m.Names.Slot(), owner), Remedy: "set REPLICATION_SLOT to another name"}
 }
 
 // checkOwner returns an error if the slot belongs to another outbox. If two relays shared a slot,
@@ -57,7 +65,7 @@ func (m *Manager) checkOwner(ctx context.Context, conn *pgx.Conn, status Status)
 	if other, foreign := errors.AsType[*ForeignError](err); foreign {
 		return &postgres.ModeError{
 			Cause:  postgres.CauseSlotTaken,
-			Reason: fmt.Sprintf("slot %q belongs to %s", other.slot, other.owner),
+			Reason: other.Error(),
 			Remedy: fmt.Sprintf("set REPLICATION_SLOT=%s for %s", m.UnusedName(ctx, conn), m.Outbox.Table),
 		}
 	}
@@ -65,27 +73,11 @@ func (m *Manager) checkOwner(ctx context.Context, conn *pgx.Conn, status Status)
 	return err
 }
 
-// checkUsable returns a FatalError for another application's slot, and a ModeError for one that must
-// be replaced.
-func (m *Manager) checkUsable(status Status, database string) error {
+// checkUsable returns a ModeError for a slot that must be replaced.
+func (m *Manager) checkUsable(status Status) error {
 	advice := m.ReplaceAdvice()
 	switch {
-	case status.Plugin == "":
-		return &postgres.FatalError{
-			Reason: fmt.Sprintf("slot %q belongs to another application: it is a physical slot", m.Names.Slot()),
-			Remedy: "set REPLICATION_SLOT to another name",
-		}
-	case status.Plugin != "pgoutput":
-		return &postgres.FatalError{
-			Reason: fmt.Sprintf("slot %q belongs to another application: its plugin is %q, not pgoutput", m.Names.Slot(), status.Plugin),
-			Remedy: "set REPLICATION_SLOT to another name",
-		}
-	case status.slotDatabase != database:
-		return &postgres.FatalError{
-			Reason: fmt.Sprintf("slot %q belongs to database %q, not to %q", m.Names.Slot(), status.slotDatabase, database),
-			Remedy: "set REPLICATION_SLOT to another name",
-		}
-	case status.WALStatus == "lost" || status.invalidation != "":
+	case status.Lost():
 		reason := cmp.Or(status.invalidation, "it exceeded max_slot_wal_keep_size")
 
 		return &postgres.ModeError{

@@ -36,11 +36,22 @@ type Names struct {
 
 	mu struct {
 		sync.Mutex
-		slot, publication string
-		tableResolved     bool
-		base              string // slot name without a database suffix; empty if REPLICATION_SLOT is customised
-		resolved          bool
+		resolution
 	}
+}
+
+// resolution is what Resolve has determined so far.
+type resolution struct {
+	slot, publication string
+	tableResolved     bool
+	base              string // slot name without a database suffix; empty if REPLICATION_SLOT is customised
+	resolved          bool
+}
+
+func (n *Names) current() resolution {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.mu.resolution
 }
 
 // NewNames returns the configured names, not yet resolved.
@@ -62,11 +73,7 @@ func NewShardNames(slot, publication string, id shard.ID) *Names {
 }
 
 // Slot returns the name of the slot.
-func (n *Names) Slot() string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.mu.slot
-}
+func (n *Names) Slot() string { return n.current().slot }
 
 // Publication returns the name of the publication.
 func (n *Names) Publication() string { return n.shard.Name(n.TablePublication()) }
@@ -75,23 +82,15 @@ func (n *Names) Publication() string { return n.shard.Name(n.TablePublication())
 func (n *Names) Stream() string { return n.Slot() + " " + n.Publication() }
 
 // TablePublication returns the name of the whole table's publication.
-func (n *Names) TablePublication() string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.mu.publication
-}
+func (n *Names) TablePublication() string { return n.current().publication }
 
 // Resolve determines the names once, preferring those of existing objects. It does not block Slot
 // and Publication while it queries PostgreSQL.
 func (n *Names) Resolve(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
-	err := n.resolveTable(ctx, conn, table)
-	n.mu.Lock()
-	resolved := n.mu.resolved
-	n.mu.Unlock()
-	if err != nil {
+	if err := n.resolveTable(ctx, conn, table); err != nil {
 		return err
 	}
-	if resolved {
+	if n.current().resolved {
 		return nil
 	}
 	return n.ResolveSlot(ctx, conn)
@@ -100,10 +99,7 @@ func (n *Names) Resolve(ctx context.Context, conn *pgx.Conn, table outbox.Table)
 // ResolveSlot appends the database's OID to a default slot name that another database uses: slot
 // names are global to the server. A slot that exists in this database keeps its name.
 func (n *Names) ResolveSlot(ctx context.Context, conn *pgx.Conn) error {
-	n.mu.Lock()
-	base := n.mu.base
-	n.mu.Unlock()
-
+	base := n.current().base
 	if base == "" {
 		return nil
 	}
@@ -146,11 +142,7 @@ func isQualified(name, base string) bool {
 // resolveTable chooses names that no other outbox of the database uses. A table keeps the names that
 // OUTBOX_TABLES gave it, even under an earlier name, and those from which its shards' are derived.
 func (n *Names) resolveTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
-	n.mu.Lock()
-	tableResolved := n.mu.tableResolved
-	n.mu.Unlock()
-
-	if tableResolved {
+	if n.current().tableResolved {
 		return nil
 	}
 

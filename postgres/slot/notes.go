@@ -66,7 +66,7 @@ func (m *Manager) peek(ctx context.Context, conn *pgx.Conn, sql string, result a
 
 	args = append([]any{m.Names.Slot(), m.Names.Publication()}, args...)
 	err := asLoginRole(ctx, conn, func() error { return conn.QueryRow(ctx, sql, args...).Scan(result) })
-	if err != nil && (code(err) == pgerrcode.ObjectInUse || !postgres.IsRefused(conn, err)) { // ObjectInUse: the slot is still active
+	if err != nil && (postgres.HasCode(err, pgerrcode.ObjectInUse) || !postgres.IsRefused(conn, err)) { // ObjectInUse: the slot is still active
 		return fmt.Errorf("decode the WAL of slot %q: %w", m.Names.Slot(), err)
 	}
 	return nil

@@ -1,6 +1,7 @@
 package slot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -223,12 +224,7 @@ func (pl *Planner) recoveryAdvice(ctx context.Context) string {
 	return "The next relay publishes the pending rows from the table and creates a new slot. A relay running with RELAY_MODE=wal exits and must be restarted."
 }
 
-func reader(s Slot) string {
-	if s.Reader == "" {
-		return "an unknown client"
-	}
-	return s.Reader
-}
+func reader(s Slot) string { return cmp.Or(s.Reader, "an unknown client") }
 
 // Create plans to create the relay's slot before the first relay starts.
 func (pl *Planner) Create(ctx context.Context) (p Plan, err error) {
@@ -370,7 +366,7 @@ func (pl *Planner) createSlot(ctx context.Context) error {
 	}
 
 	err := exec(ctx, pl.Conn, call, pl.Slot)
-	if code(err) != pgerrcode.QueryCanceled {
+	if !postgres.HasCode(err, pgerrcode.QueryCanceled) {
 		return pl.explain(pl.Slot, err)
 	}
 
@@ -446,14 +442,14 @@ func (pl *Planner) Advance(ctx context.Context, to pglogrepl.LSN) (p Plan, err e
 
 // explain adds the fix to a PostgreSQL error.
 func (pl *Planner) explain(name string, err error) error {
-	switch code(err) {
-	case pgerrcode.InsufficientPrivilege:
+	switch {
+	case postgres.HasCode(err, pgerrcode.InsufficientPrivilege):
 		return postgres.NoReplicationError(pl.Outbox.Database.User, errors.Unwrap(err))
-	case pgerrcode.ConfigurationLimitExceeded:
+	case postgres.HasCode(err, pgerrcode.ConfigurationLimitExceeded):
 		return errors.New("every replication slot of the server is in use: " + freeSlotAdvice)
-	case pgerrcode.ObjectNotInPrerequisiteState:
+	case postgres.HasCode(err, pgerrcode.ObjectNotInPrerequisiteState):
 		return fmt.Errorf("cannot create or change slot %q (%w): run walrelay doctor to check the prerequisites", name, err)
-	case pgerrcode.ObjectInUse:
+	case postgres.HasCode(err, pgerrcode.ObjectInUse):
 		return fmt.Errorf("slot %q is in use: stop its reader first", name)
 	}
 	return err

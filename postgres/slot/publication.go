@@ -80,7 +80,17 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, status S
 		return err
 	}
 
-	name := pgx.Identifier{m.Names.Publication()}.Sanitize()
+	if reason, remedy := m.publicationProblem(status, info); reason != "" {
+		return &postgres.ModeError{Cause: postgres.CausePublication, Reason: reason, Remedy: remedy}
+	}
+	return m.checkAllTables(status, info)
+}
+
+// publicationProblem returns why the publication omits rows or columns of the table, or "".
+func (m *Manager) publicationProblem(status Status, info table.Info) (reason, remedy string) {
+	name := m.Names.Publication()
+	change := "ALTER PUBLICATION " + postgres.Ident(name)
+	omitted := fmt.Sprintf("publication %q does not publish table %s", name, m.Outbox.Table)
 	alter := m.Alteration(status, info.Version)
 	missed := ""
 	if status.Slot {
@@ -90,62 +100,31 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, status S
 	switch {
 	case status.TableOID != info.TableOID:
 		const restart = "if walrelay has exited, start it again" // a relay that polls meanwhile streams again by itself
-		remedy := alter.ShowTables("ALTER PUBLICATION "+name+" SET TABLE "+m.Outbox.Table.SQL()) +
-			strings.TrimSuffix("(use ADD TABLE if the publication has other tables to keep); "+restart+"; "+missed, "; ")
+		reason = fmt.Sprintf("table %s was dropped or replaced by another table", m.Outbox.Table)
 		if status.Member {
-			remedy = "none: the publication includes the new table; " + restart
+			return reason, "none: the publication includes the new table; " + restart
 		}
-
-		return &postgres.ModeError{
-			Cause:  postgres.CausePublication,
-			Reason: fmt.Sprintf("table %s was dropped or replaced by another table", m.Outbox.Table),
-			Remedy: remedy,
-		}
+		return reason, alter.ShowTables(change+" SET TABLE "+m.Outbox.Table.SQL()) +
+			strings.TrimSuffix("(use ADD TABLE if the publication has other tables to keep); "+restart+"; "+missed, "; ")
 	case !status.Publication:
 		if status.Slot { // before PostgreSQL 18, decoding fails at any change from the time without a publication
 			missed += "; then run " + m.Outbox.Command("doctor") + ", which checks whether the slot can still be decoded"
 		}
-		return &postgres.ModeError{
-			Cause:  postgres.CausePublication,
-			Reason: fmt.Sprintf("publication %q does not exist", m.Names.Publication()),
-			Remedy: alter.ShowDefinition(m.createPublicationSQL(info)) + missed,
-		}
+		return fmt.Sprintf("publication %q does not exist", name), alter.ShowDefinition(m.createPublicationSQL(info)) + missed
 	case len(status.otherOutboxes) > 0:
-		return &postgres.ModeError{
-			Cause: postgres.CausePublication,
-			Reason: fmt.Sprintf("publication %q does not publish table %s: it belongs to %s",
-				m.Names.Publication(), m.Outbox.Table, table.FormatNames(status.otherOutboxes)),
-			Remedy: NamesAdvice(m.Outbox.Table),
-		}
+		return omitted + ": it belongs to " + table.FormatNames(status.otherOutboxes), NamesAdvice(m.Outbox.Table)
 	case !status.Inserts:
-		return &postgres.ModeError{
-			Cause:  postgres.CausePublication,
-			Reason: fmt.Sprintf("publication %q does not publish inserts", m.Names.Publication()),
-			Remedy: alter.ShowDefinition("ALTER PUBLICATION "+name+" SET (publish = 'insert')") + missed,
-		}
+		return fmt.Sprintf("publication %q does not publish inserts", name), alter.ShowDefinition(change+" SET (publish = 'insert')") + missed
 	case !status.Member && !status.ViaRoot && info.Kind == "p":
-		return &postgres.ModeError{
-			Cause:  postgres.CausePublication,
-			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
-			Remedy: alter.ShowDefinition("ALTER PUBLICATION "+name+" SET (publish_via_partition_root = true)") +
-				"and, unless it already lists the table, run" + alter.ShowTables(m.AddTableSQL()) + missed,
-		}
+		return omitted, alter.ShowDefinition(change+" SET (publish_via_partition_root = true)") +
+			"and, unless it already lists the table, run" + alter.ShowTables(m.AddTableSQL()) + missed
 	case !status.Member:
-		return &postgres.ModeError{
-			Cause:  postgres.CausePublication,
-			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
-			Remedy: alter.ShowTables(m.AddTableSQL()) + missed,
-		}
+		return omitted, alter.ShowTables(m.AddTableSQL()) + missed
 	case len(status.MissingColumns) > 0:
-		return &postgres.ModeError{
-			Cause:  postgres.CausePublication,
-			Reason: fmt.Sprintf("publication %q omits columns of table %s: %s", m.Names.Publication(), m.Outbox.Table, strings.Join(status.MissingColumns, ", ")),
-			Remedy: alter.ShowTables(m.WholeTableSQL(status.RowFilter)...) +
-				"streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
-		}
+		return fmt.Sprintf("publication %q omits columns of table %s: %s", name, m.Outbox.Table, strings.Join(status.MissingColumns, ", ")),
+			alter.ShowTables(m.WholeTableSQL(status.RowFilter)...) + "streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored"
 	}
-
-	return m.checkAllTables(status, info)
+	return "", ""
 }
 
 // checkAllTables refuses a publication that could lose events unnoticed. From PostgreSQL 19, an EXCEPT

@@ -4,12 +4,10 @@ package slot
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/postgres"
 )
@@ -47,10 +45,7 @@ SELECT s.slot_name::text, coalesce(s.plugin::text, 'physical'), coalesce(s.datab
 FROM (SELECT CASE WHEN EXISTS (SELECT FROM pg_replication_slots) THEN `+currentLSNSQL+` END AS at) w, pg_replication_slots s
 LEFT JOIN pg_stat_replication r ON r.pid = s.active_pid ORDER BY 4 DESC, 1`)
 
-	all, err := postgres.Collect(rows, func(row pgx.CollectableRow) (s Slot, err error) {
-		err = row.Scan(&s.Name, &s.Plugin, &s.Database, &s.RetainedBytes, &s.LagBytes, &s.Status, &s.InvalidationReason, &s.PID, &s.Reader, &s.Confirmed)
-		return s, err
-	})
+	all, err := postgres.Collect(rows, pgx.RowToStructByPos[Slot])
 	if err != nil {
 		return nil, fmt.Errorf("list the slots: %w", err)
 	}
@@ -67,12 +62,4 @@ func Find(ctx context.Context, conn *pgx.Conn, name string) (s Slot, found bool,
 		}
 	}
 	return Slot{}, false, err
-}
-
-// code returns the SQLSTATE of err, or "" if it is not a PostgreSQL error.
-func code(err error) string {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return pg.Code
-	}
-	return ""
 }

@@ -33,22 +33,15 @@ func (h SlotRows) hash(id string) uint64 { return maphash.String(h.seed, strings
 // SlotRows returns the rows that the inactive slot would deliver before an LSN. It decodes all that WAL, so it has no timeout.
 func (m *Manager) SlotRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN) (SlotRows, error) {
 	r := slotRowsReader{outbox: m.Outbox, rows: SlotRows{seed: maphash.MakeSeed()}, idAt: map[uint32]int{}}
-	if err := m.peekRows(ctx, conn, info, until, &r); err != nil {
+	if err := conn.QueryRow(ctx, "SELECT "+table.TreeSQL("$1::oid"), info.TableOID).Scan(&r.relations); err != nil {
+		return SlotRows{}, fmt.Errorf("list the partitions of %s: %w", m.Outbox.Table, err)
+	}
+	if err := m.Peek(ctx, conn, until, 0, r.add); err != nil {
 		return SlotRows{}, fmt.Errorf("decode the WAL of slot %q: %w", m.Names.Slot(), err)
 	}
+
 	slices.Sort(r.rows.hashes)
 	return r.rows, nil
-}
-
-// peekRows passes the slot's relations and inserts to r, without advancing the slot.
-func (m *Manager) peekRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN, r *slotRowsReader) error {
-	err := conn.QueryRow(ctx, `
-WITH RECURSIVE tree (oid) AS (SELECT $1::oid UNION ALL SELECT i.inhrelid FROM pg_inherits i JOIN tree ON i.inhparent = tree.oid)
-SELECT array(SELECT oid FROM tree)`, info.TableOID).Scan(&r.relations)
-	if err != nil {
-		return err
-	}
-	return m.Peek(ctx, conn, until, 0, r.add)
 }
 
 // Peek passes the pgoutput messages of the inactive slot to f, without advancing it. It ends at an LSN or, unless limit

@@ -3,6 +3,7 @@ package slot
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -81,16 +82,10 @@ func Writers(ctx context.Context, conn *pgx.Conn) ([]Writer, error) {
 	}
 
 	now, err := writers(ctx, conn)
-	var both []Writer
-	for _, is := range now {
-		for _, was := range seen {
-			if was.xid == is.xid {
-				both = append(both, is)
-			}
-		}
+	isNew := func(w Writer) bool {
+		return !slices.ContainsFunc(seen, func(was Writer) bool { return was.xid == w.xid })
 	}
-
-	return both, err
+	return slices.DeleteFunc(now, isNew), err
 }
 
 // blocker describes the oldest write transaction in the cluster, and how to end it.
