@@ -1,12 +1,13 @@
 package polling
 
 import (
-	"sync"
+	"context"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/delivery"
+	"walrelay/internal/timing"
 )
 
 type metrics struct {
@@ -61,27 +62,15 @@ func (s *Source) timeCycle(began time.Time) (end func()) {
 		return func() {}
 	}
 
-	var mu sync.Mutex
-	var timer *time.Timer
-
-	mu.Lock()
-	defer mu.Unlock()
-
-	timer = time.AfterFunc(unfinishedCycle, func() {
-		mu.Lock()
-		defer mu.Unlock()
-		if timer != nil {
-			cycles.Observe(time.Since(began).Seconds())
-			timer.Reset(unfinishedCycle)
-		}
+	observe := func() { cycles.Observe(time.Since(began).Seconds()) }
+	_, stop := timing.Every(context.Background(), unfinishedCycle, func(context.Context) error {
+		observe()
+		return nil
 	})
 
 	return func() {
-		mu.Lock()
-		defer mu.Unlock()
-		timer.Stop()
-		timer = nil
-		cycles.Observe(time.Since(began).Seconds())
+		_ = stop() // the check never fails
+		observe()
 	}
 }
 
