@@ -131,7 +131,7 @@ func libpqParameters(text, prefix string) ([]string, error) {
 		pairs = append(pairs, cmp.Or(libpqSpellings[name], name)+"="+strings.ReplaceAll(value, "=", "%3D"))
 	}
 
-	mode := libpqSSLMode(ssl, sslmode, jdbc || r2dbc)
+	mode := libpqSSLMode(ssl, sslmode, jdbc || r2dbc || strings.HasPrefix(prefix, "ecto"))
 	if tlsScheme.MatchString(prefix) && slices.Contains(optionalTLS, mode) {
 		mode = "verify-full"
 	}
@@ -159,12 +159,12 @@ func libpqParameters(text, prefix string) ([]string, error) {
 
 // libpqSSLMode combines a URL's ssl and sslmode, either of which may be empty, so that the relay
 // checks at least what the URL's own driver does. It passes an invalid value on, for pgx to reject.
-// java selects the rules of JDBC and R2DBC.
-func libpqSSLMode(ssl, sslmode string, java bool) string {
+// verifies selects the rules of JDBC, R2DBC and Ecto, for which ssl=true includes the verification of the server.
+func libpqSSLMode(ssl, sslmode string, verifies bool) string {
 	switch {
-	case java && (sslmode != "" || ssl == "false"):
+	case verifies && (sslmode != "" || ssl == "false"):
 		ssl = ""
-	case java && ssl == "true":
+	case verifies && ssl == "true":
 		ssl = "verify-full"
 	}
 

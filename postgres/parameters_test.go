@@ -52,7 +52,8 @@ func TestReusedURLNeverWeakensTLS(t *testing.T) {
 		"postgres://h/shop?sslmode=disable&ssl=true":            "require",
 		"postgresql+asyncpg://h/shop?ssl=verify-ca":             "verify-ca",
 
-		"ecto://h/shop?ssl=true":                                "require",
+		"ecto://h/shop?ssl=true":                                "verify-full",
+		"ecto://h/shop?ssl=true&sslmode=require":                "require",
 		"postgresql+ssl://h/shop":                               "verify-full",
 		"postgres://h/shop?uselibpqcompat=true&sslmode=require": "require",
 		"r2dbc:postgresql://h/shop":                             "prefer",
