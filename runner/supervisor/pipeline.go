@@ -46,7 +46,13 @@ type Pipeline struct {
 	claimed    atomic.Bool
 	placed     atomic.Bool // it has been assigned to some replica
 	current    atomic.Pointer[instance]
-	failure    atomic.Pointer[monitor.Failure] // nil unless the pipeline is failed
+	failure    atomic.Pointer[failure] // nil unless the pipeline is failed
+}
+
+// failure is the latest error of a failed pipeline.
+type failure struct {
+	monitor.Failure
+	since time.Time // of the first error, whose text may have differed
 }
 
 func (g *Group) newPipeline(settings config.Pipeline, db *database, log *slog.Logger) *Pipeline {
@@ -152,8 +158,13 @@ func (p *Pipeline) run(ctx context.Context, in *instance) error {
 
 // fail records err, logs it unless it is a repetition, and reports whether the pipeline was healthy.
 func (p *Pipeline) fail(err error) (first bool) {
-	f := &monitor.Failure{Reason: "pipeline_failed", Text: Hints(p.Settings.Name, err.Error()), At: time.Now()}
+	now := time.Now()
+	f := &failure{Failure: monitor.Failure{Reason: "pipeline_failed", Text: Hints(p.Settings.Name, err.Error()), At: now}, since: now}
 	previous := p.failure.Load()
+	if previous != nil {
+		f.since = previous.since
+	}
+
 	if previous != nil && previous.Text == f.Text {
 		f.At = previous.At
 	} else {
@@ -196,9 +207,9 @@ func (p *Pipeline) Status() (s relay.Status) {
 
 	if f := p.failure.Load(); f != nil {
 		s.Phase = "failed"
-		s.Since = f.At
+		s.Since = f.since
 		s.DownSince = nil // each restart has a new relay
-		s.Last = f
+		s.Last = &f.Failure
 		s.ToDo = slices.DeleteFunc(s.ToDo, func(t monitor.ToDo) bool { return strings.HasPrefix(t.Text, monitor.NoLeader) })
 	}
 
