@@ -4,6 +4,7 @@ package rowstatus
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -12,6 +13,18 @@ import (
 type Column struct {
 	Name   string
 	Values []*string
+}
+
+var (
+	statusName = regexp.MustCompile(`(?i)stat(us|e)`)
+	unsetFlag  = regexp.MustCompile(`(?i)^(false|f|no|n|0)$`)
+)
+
+// IsStage reports whether the condition appears to describe a row's stage, and not its publisher. A status, a flag that is
+// not set yet and a column that is still NULL can all change after the row is published.
+func (c Column) IsStage() bool {
+	isSet := func(value *string) bool { return value != nil && !unsetFlag.MatchString(*value) }
+	return statusName.MatchString(c.Name) || !slices.ContainsFunc(c.Values, isSet)
 }
 
 // Parse reads comma-separated column=value pairs. A column without a value is NULL, and a repeated

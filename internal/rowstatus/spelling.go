@@ -33,7 +33,8 @@ func checkSpelling(name, value string) error {
 		meant = fmt.Sprintf("write only %s for NULL", name)
 	}
 
-	return fmt.Errorf("%s=%s is spelled as in SQL: %s; or write %s if the column holds exactly that text", name, value, meant, Format(name, value))
+	return fmt.Errorf("%s=%s is spelled as in SQL: %s; or write %s if the column holds exactly that text (in a shell, put a backslash before each quote)",
+		name, value, meant, Format(name, value))
 }
 
 // Format returns the pair that Parse reads as this column and value.

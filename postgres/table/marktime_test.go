@@ -41,13 +41,22 @@ func TestMarkSatisfiesChecksOnTimes(t *testing.T) {
 	}
 }
 
-func TestTimesDoNotSelectTheRelaysRows(t *testing.T) {
+func TestStagesDoNotSelectTheRelaysRows(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
-	db.Exec(t, "CREATE TABLE outbox (id bigint PRIMARY KEY, target text, deleted_at timestamp, published_at timestamptz)")
+	conn := db.Connect(t)
+	db.Exec(t, `CREATE TABLE outbox (id bigint PRIMARY KEY, target text, channel int, external bool, "Status" text, archived bool, deleted int,
+		locked_by text, expires_at timestamp, published_at timestamptz)`)
 
-	info, err := markingOutbox("published_at,deleted_at,target=kafka", "").Describe(t.Context(), db.Connect(t))
-	if got := info.Model.OwnSQL("t"); err != nil || got != `t."target" = 'kafka'` {
-		t.Errorf("the relay's rows are those with %s; error %v", got, err)
+	for pending, want := range map[string]string{
+		"target=kafka,expires_at=infinity":              `"target" = 'kafka'`,
+		"target=kafka,target":                           `("target" = 'kafka' OR "target" IS NULL)`,
+		"channel=2,external=true":                       `"channel" = '2' AND "external" = 'true'`,
+		"Status=NEW,archived=false,deleted=0,locked_by": "true",
+	} {
+		info, err := markingOutbox("published_at,"+pending, "").Describe(t.Context(), conn)
+		if got := info.Model.OwnSQL(""); err != nil || got != want {
+			t.Errorf("%s: the relay's rows are those with %s, want %s; error %v", pending, got, want, err)
+		}
 	}
 }
 

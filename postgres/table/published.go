@@ -10,7 +10,7 @@ import (
 )
 
 // OwnSQL returns the SQL condition that a row belongs to this relay, whether or not it is published. It consists of the
-// conditions of OUTBOX_PENDING that a mark does not change, such as destination=kafka. row is an optional table alias.
+// conditions of OUTBOX_PENDING that do not change, such as destination=kafka. row is an optional table alias.
 func (m Model) OwnSQL(row string) string {
 	var all []string
 	for _, s := range m.own {
@@ -19,12 +19,11 @@ func (m Model) OwnSQL(row string) string {
 	return cmp.Or(strings.Join(all, " AND "), "true")
 }
 
-// ownConditions returns the conditions of OwnSQL. A time, such as deleted_at or the end of a lease, tells a row's stage
-// and not its broker, and may be set after the mark.
+// ownConditions returns the conditions of OwnSQL. A time, such as the end of a lease, also tells a row's stage.
 func (info *Info) ownConditions() []rowstatus.Column {
 	m := info.Model
 	return slices.DeleteFunc(slices.Clone(m.pending), func(s rowstatus.Column) bool {
-		return s.Name == m.publishedAt || info.holdsTime(s.Name) || hasStatusColumn(m.published, s.Name)
+		return s.IsStage() || s.Name == m.publishedAt || info.holdsTime(s.Name) || hasStatusColumn(m.published, s.Name)
 	})
 }
 

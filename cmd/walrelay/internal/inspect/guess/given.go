@@ -35,10 +35,12 @@ func (g *guesser) followGiven() {
 	}
 
 	g.result.PublishedColumn = g.roles[PublishedAt].column
-	for _, c := range g.result.Pending {
-		isMark := c.Column == g.result.PublishedColumn || slices.ContainsFunc(published, func(p Condition) bool { return p.Column == c.Column })
-		if !isMark && !g.table.IsTimestamp(c.Column) && slices.Contains(g.result.GivenColumns, c.Column) && (published != nil || g.has(PublishedAt)) {
-			g.result.ScopeColumns = append(g.result.ScopeColumns, c.Column)
+	given, _ := rowstatus.Parse(g.table.Given["OUTBOX_PENDING"]) // the preview reports errors
+	for _, c := range given {
+		isMark := c.Name == g.result.PublishedColumn || slices.ContainsFunc(published, func(p Condition) bool { return p.Column == c.Name })
+		changes := isMark || c.IsStage() || g.table.IsTimestamp(c.Name)
+		if !changes && slices.Contains(g.result.GivenColumns, c.Name) && (published != nil || g.has(PublishedAt)) {
+			g.result.ScopeColumns = append(g.result.ScopeColumns, c.Name)
 		}
 	}
 
