@@ -67,13 +67,13 @@ func (p Problems) Unwrap() []error { return p }
 // certificate files. The error is a Problems with every problem found. Required variables listed in
 // optional may be unset. Warnings describe suspicious but usable settings.
 func Load(environ []string, optional ...string) (cfg Config, warnings []string, err error) {
-	unknown, warnings := checkUnknown(normaliseEnv(environ))
+	unknown, warnings := checkUnknown(Variables(environ))
 	return load(environ, optional, unknown, append(warnings, UnreadDatabaseVariables(environ)...))
 }
 
 // load is Load after the search for misspelled variables, which is too slow to repeat for every table.
 func load(environ, optional []string, unknown Problems, warnings []string) (cfg Config, _ []string, err error) {
-	vars := normaliseEnv(environ)
+	vars := Variables(environ)
 	var problems Problems
 	if usesLibpqEnv(vars) {
 		optional = append(slices.Clone(optional), "DATABASE_URL")

@@ -46,7 +46,7 @@ func Foreign(environ []string) (names, warnings []string) {
 		var problems Problems
 		switch pipeline, variable := splitOverride(plain.Value(name), pipelines, known); {
 		case pipeline == "":
-			problems, _ = checkUnknown(normaliseEnv(alone))
+			problems, _ = checkUnknown(Variables(alone))
 		case !slices.Contains(known, variable):
 			_, problems = PipelineEnv(append(alone, "RELAY_PIPELINES="+pipeline), pipeline)
 		}

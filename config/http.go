@@ -19,17 +19,10 @@ func (h HTTP) Validate() []error {
 	if h.Addr == HTTPOff {
 		return nil
 	}
-	if !isHostPort(h.Addr) {
+
+	_, port, _ := net.SplitHostPort(h.Addr) // the port is empty after an error
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
 		return []error{fmt.Errorf("HTTP_ADDR: %q is not an address: write host:port, such as 127.0.0.1:8080 or :8080", h.Addr)}
 	}
 	return nil
-}
-
-func isHostPort(addr string) bool {
-	_, port, err := net.SplitHostPort(addr)
-	if err != nil {
-		return false
-	}
-	_, err = strconv.ParseUint(port, 10, 16)
-	return err == nil
 }

@@ -15,8 +15,8 @@ import (
 	"walrelay/sink/auth"
 )
 
-// normaliseEnv converts an environment to a map of normalised names and values.
-func normaliseEnv(environ []string) map[string]string {
+// Variables returns the normalised names and values of an environment, as Load reads them, without defaults or validation.
+func Variables(environ []string) map[string]string {
 	known := make(map[string]Setting)
 	for _, s := range Settings() {
 		known[s.Name] = s
@@ -127,6 +127,3 @@ func parsePairs(text string) (any, error) {
 	}
 	return pairs, nil
 }
-
-// Variables returns the variables of environ as Load reads them, without defaults or validation.
-func Variables(environ []string) map[string]string { return normaliseEnv(environ) }

@@ -73,7 +73,7 @@ func TestInvalidValuesAreQuoted(t *testing.T) {
 // Spaces and quotes may belong to a password; line ends and byte-order marks cannot.
 func TestPasswordsKeepSpacesAndQuotes(t *testing.T) {
 	for raw, want := range map[string]string{"pa ss ": "pa ss ", `"pa"`: `"pa"`, "pass\r": "pass", "\ufeffpass": "pass"} {
-		if got := normaliseEnv([]string{"KAFKA_SASL_PASSWORD=" + raw})["KAFKA_SASL_PASSWORD"]; got != want {
+		if got := Variables([]string{"KAFKA_SASL_PASSWORD=" + raw})["KAFKA_SASL_PASSWORD"]; got != want {
 			t.Errorf("%q is read as %q, want %q", raw, got, want)
 		}
 	}

@@ -94,7 +94,7 @@ type Pipeline struct {
 
 // PipelineNames returns the unvalidated names in RELAY_PIPELINES.
 func PipelineNames(environ []string) []string {
-	return splitList(normaliseEnv(environ)["RELAY_PIPELINES"])
+	return splitList(Variables(environ)["RELAY_PIPELINES"])
 }
 
 // Prefix returns the prefix of a pipeline's variables.
@@ -202,7 +202,7 @@ func LoadAll(environ []string, optional ...string) (all []Pipeline, warnings []s
 		return all, warnings, nil
 	}
 
-	vars := normaliseEnv(environ)
+	vars := Variables(environ)
 	warnings = unusedOverrides(vars, names)
 	for _, name := range names {
 		effective, invalid := PipelineEnv(environ, name)

@@ -116,7 +116,7 @@ func (p Pipeline) MemoryLimit(u Usage) size.Bytes {
 }
 
 // SetsMemoryLimit reports whether RELAY_MEMORY_LIMIT is set.
-func (p Pipeline) SetsMemoryLimit() bool { return normaliseEnv(p.Environ)["RELAY_MEMORY_LIMIT"] != "" }
+func (p Pipeline) SetsMemoryLimit() bool { return Variables(p.Environ)["RELAY_MEMORY_LIMIT"] != "" }
 
 // DefaultMemoryLimit is the result of MemoryLimit if RELAY_MEMORY_LIMIT is not set.
 func (u Usage) DefaultMemoryLimit() size.Bytes {

@@ -86,7 +86,7 @@ func checkDiscovery(cfg Config, vars map[string]string) (problems Problems) {
 }
 
 // Discovers reports whether OUTBOX_TABLES is set in an environment.
-func Discovers(environ []string) bool { return normaliseEnv(environ)["OUTBOX_TABLES"] != "" }
+func Discovers(environ []string) bool { return Variables(environ)["OUTBOX_TABLES"] != "" }
 
 // Discovers reports whether p is a template for the tables of OUTBOX_TABLES.
 func (p Pipeline) Discovers() bool { return len(p.Config.Pipelines.Tables) > 0 }
@@ -109,7 +109,7 @@ func Selects(selection, pipeline string) bool {
 
 // ForTable returns the pipeline that the template p creates for a table.
 func (p Pipeline) ForTable(t outbox.Table, slot, publication string) (Pipeline, error) {
-	vars := normaliseEnv(p.Environ)
+	vars := Variables(p.Environ)
 	if problems := expandTable(vars, t); len(problems) > 0 {
 		return Pipeline{}, problems
 	}

@@ -19,7 +19,7 @@ var connectionVariable = regexp.MustCompile(`^(DATABASE|DB|POSTGRES|POSTGRESQL|S
 // UnreadDatabaseVariables returns a warning for each variable, such as DATABASE_PASSWORD, that appears to
 // be meant for the connection but is not read. One that only supplies a part of DATABASE_URL causes none.
 func UnreadDatabaseVariables(environ []string) (warnings []string) {
-	vars := normaliseEnv(environ)
+	vars := Variables(environ)
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(vars)), func(name string) bool {
 		return !connectionVariable.MatchString(name) || vars[name] == "" || strings.HasPrefix(vars[name], "tcp://") // a Kubernetes Service
 	})

@@ -1,13 +1,17 @@
 package outbox
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 func TestInsert(t *testing.T) {

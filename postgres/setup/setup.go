@@ -71,7 +71,7 @@ func Outbox(s Settings) (*table.Outbox, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.ReloadCredentialsFrom(s.URLFile)
+	postgres.ReloadCredentials(o.Database, s.URLFile)
 	return s.complete(o), nil
 }
 

@@ -3,8 +3,6 @@ package table
 import (
 	"fmt"
 	"time"
-
-	"github.com/jackc/pgx/v5/pgtype"
 )
 
 // EventTimeSQL returns an expression for a column of timestamps that is NULL instead of the values
@@ -13,17 +11,8 @@ func EventTimeSQL(column string) string {
 	return fmt.Sprintf("CASE WHEN %[1]s BETWEEN '1971-01-01' AND '9000-01-01' THEN %[1]s END", column)
 }
 
-// AmbiguousTimeColumn returns the name of the created_at column if it has no time zone and the relay
-// reads it in another zone than UTC. Otherwise it returns "".
-func (o *Outbox) AmbiguousTimeColumn(info Info) string {
-	if c := info.Column(o.Columns.CreatedAt); c.TypeOID == pgtype.TimestampOID && differsFromUTC(info.Definition.Zone, time.Now()) {
-		return c.Name
-	}
-	return ""
-}
-
-// differsFromUTC also looks half a year ahead, for daylight saving time.
-func differsFromUTC(zone *time.Location, now time.Time) bool {
+// DiffersFromUTC reports whether a zone has an offset now, or half a year later with daylight saving time.
+func DiffersFromUTC(zone *time.Location, now time.Time) bool {
 	if zone == nil {
 		return false
 	}

@@ -99,18 +99,9 @@ func (m Model) IDInSQL(column, array string) string { return m.Keys.ID.Operators
 // MarkSQL returns the SQL assignments that mark a row as published.
 func (info Info) MarkSQL() string { return strings.Join(info.Model.marks, ", ") }
 
-// parseStates parses the value of OUTBOX_PENDING or OUTBOX_PUBLISHED.
-func parseStates(variable, text string) ([]rowstatus.Column, error) {
-	columns, err := rowstatus.Parse(text)
-	if err != nil {
-		return nil, &postgres.FatalError{Reason: variable + ": " + err.Error()}
-	}
-	return columns, nil
-}
-
 // StatusColumns returns the columns in a value of OUTBOX_PENDING or OUTBOX_PUBLISHED, which may be a stored one.
 func StatusColumns(setting string) (names []string) {
-	states, _ := rowstatus.Parse(rowstatus.Respell(setting)) // checkStatusSettings reports errors
+	states, _ := rowstatus.Parse(rowstatus.Respell(setting)) // readModel reports errors
 	for _, s := range states {
 		names = append(names, s.Name)
 	}
@@ -122,40 +113,41 @@ func (o *Outbox) Marks(column string) bool {
 	return o.AfterPublish == checkpoint.Mark && (column == o.Columns.PublishedAt || slices.Contains(StatusColumns(o.Published), column))
 }
 
-// checkStatusSettings validates OUTBOX_PENDING and OUTBOX_PUBLISHED without a database.
-func checkStatusSettings(pending, published string) (errs []error) {
-	if _, err := parseStates("OUTBOX_PENDING", pending); err != nil {
-		errs = append(errs, err)
-	}
-
-	after, err := parseStates("OUTBOX_PUBLISHED", published)
+// parseStatusSettings sets m.pending and m.published, unless it finds problems.
+func (m *Model) parseStatusSettings(o *Outbox) (problems []error) {
+	pending, err := rowstatus.Parse(o.Pending)
 	if err != nil {
-		errs = append(errs, err)
+		problems = append(problems, &postgres.FatalError{Reason: "OUTBOX_PENDING: " + err.Error()})
 	}
 
-	for _, s := range after {
+	published, err := rowstatus.Parse(o.Published)
+	if err != nil {
+		problems = append(problems, &postgres.FatalError{Reason: "OUTBOX_PUBLISHED: " + err.Error()})
+	}
+
+	for _, s := range published {
 		if len(s.Values) > 1 {
-			errs = append(errs, &postgres.FatalError{
+			problems = append(problems, &postgres.FatalError{
 				Reason: fmt.Sprintf("OUTBOX_PUBLISHED: column %q has two values", s.Name),
 				Remedy: "keep only the value that marks a row as published",
 			})
 		}
 	}
 
-	return errs
+	if len(problems) == 0 {
+		m.pending = pending
+		m.published = published
+	}
+	return problems
 }
 
 // readModel derives info.Model from the settings and the table's columns. problems are configuration
 // errors for the user to fix, and err is a failed query.
 func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (problems []error, err error) {
 	m := &info.Model
-	problems = checkStatusSettings(o.Pending, o.Published)
-	if len(problems) > 0 {
+	if problems := m.parseStatusSettings(o); len(problems) > 0 {
 		return problems, nil
 	}
-
-	m.pending, _ = parseStates("OUTBOX_PENDING", o.Pending)
-	m.published, _ = parseStates("OUTBOX_PUBLISHED", o.Published)
 	if err := o.readMarks(ctx, conn, info); err != nil {
 		return nil, err
 	}
@@ -236,7 +228,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 		m.Order = m.orderBy(insertionOrder(created.Name, types[created.Name])...)
 	}
 
-	return o.readStates(ctx, conn, info, types)
+	return o.readStates(ctx, conn, info)
 }
 
 func (m Model) key(column string) settle.Key {
@@ -279,32 +271,32 @@ func (o *Outbox) readTypes(ctx context.Context, conn *pgx.Conn, table uint32) (m
 
 // readStates validates the status values and has PostgreSQL convert each to the text format of its
 // column's type, so that the decoder can compare it with streamed values byte for byte.
-func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, types map[string]columnType) (problems []error, err error) {
+func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info) (problems []error, err error) {
 	var failed error
-	canonical := func(variable, column string, value *string) ([]byte, bool) {
-		t, exists := types[column]
+	canonical := func(variable, column string, value *string) []byte {
+		t, exists := info.Model.types[column]
 		if !exists {
 			problems = append(problems, &postgres.FatalError{
 				Reason: fmt.Sprintf("%s: table %s has no column %q", variable, o.Table, column),
 				Remedy: "use an existing column, or " + o.inspectAdvice(),
 			})
-			return nil, false
+			return nil
 		}
 
 		if value == nil {
-			return nil, true
+			return nil
 		}
 
 		results, err := conn.PgConn().Exec(ctx, fmt.Sprintf("/* walrelay:value */ SELECT %s::%s", postgres.Literal(*value), t.name)).ReadAll()
 		if err != nil && !postgres.IsInvalidValue(err) { // a connection failure does not mean that the value is invalid
 			failed = fmt.Errorf("read %q as a value of column %q: %w", *value, column, err)
-			return nil, false
+			return nil
 		}
 		if err != nil || len(results) != 1 || len(results[0].Rows) != 1 {
 			remedy, lookupErr := invalidStatusRemedy(ctx, conn, variable, t.name, *value)
 			if lookupErr != nil {
 				failed = lookupErr
-				return nil, false
+				return nil
 			}
 
 			problems = append(problems, &postgres.FatalError{
@@ -312,9 +304,9 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, typ
 				Remedy: remedy,
 				Err:    err,
 			})
-			return nil, false
+			return nil
 		}
-		return results[0].Rows[0][0], true
+		return results[0].Rows[0][0]
 	}
 
 	after := map[string][]byte{} // column values of a marked row
@@ -324,7 +316,7 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, typ
 
 	for _, s := range info.Model.published {
 		if !slices.Contains(info.Model.markTimes, s.Name) {
-			after[s.Name], _ = canonical("OUTBOX_PUBLISHED", s.Name, s.Values[0])
+			after[s.Name] = canonical("OUTBOX_PUBLISHED", s.Name, s.Values[0])
 		}
 	}
 
@@ -333,13 +325,13 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, typ
 		c := decoder.Condition{Column: s.Name}
 		written, changes := after[s.Name]
 		for _, value := range s.Values {
-			text, _ := canonical("OUTBOX_PENDING", s.Name, value)
+			text := canonical("OUTBOX_PENDING", s.Name, value)
 			c.Values = append(c.Values, text)
 			changes = changes && ((text == nil) != (written == nil) || string(text) != string(written))
 		}
 
 		endsPending = endsPending || changes
-		if _, exists := types[s.Name]; exists { // avoids reporting a missing column twice
+		if _, exists := info.Model.types[s.Name]; exists { // avoids reporting a missing column twice
 			info.Model.DecoderOptions.Open = append(info.Model.DecoderOptions.Open, c)
 		}
 	}

@@ -92,9 +92,6 @@ func NewOutbox(database string, cfg outbox.Config, after checkpoint.AfterPublish
 	return Outbox{Database: db, Table: table, Columns: cfg.Columns, AfterPublish: after, Pending: cfg.Pending, Published: cfg.Published, floor: new(Floor)}, nil
 }
 
-// ReloadCredentialsFrom sets the file that contains DATABASE_URL; see postgres.ReloadCredentials.
-func (o *Outbox) ReloadCredentialsFrom(path string) { postgres.ReloadCredentials(o.Database, path) }
-
 // DatabaseName returns the name of the database in DATABASE_URL, which defaults to that of the user.
 func (o *Outbox) DatabaseName() string { return cmp.Or(o.Database.Database, o.Database.User) }
 

@@ -71,27 +71,27 @@ func (o *Outbox) CheckDiscardedOn(ctx context.Context, conn *pgx.Conn, row check
 		return false, Discard{}, nil
 	case err != nil:
 		return false, Discard{}, fmt.Errorf("look for the row of event %s: %w", row.Event(), err)
-	case !marked:
-		note := ""
-		if err := o.noteFailure(ctx, conn, info, row, why); err != nil {
-			note = "the failure was not recorded in the row: " + postgres.InlineSQL(err.Error())
-		}
-
-		where := postgres.Ident(o.Columns.ID) + " = " + literalID(id)
-		if keys := info.Model.Keys; !info.hasUniqueID() && keys.SecondaryKey != keys.ID { // the id alone could also select an unpublished event
-			where += " AND " + postgres.Ident(keys.SecondaryKey.Name) + " = " + postgres.ShowLiteral(secondary)
-		}
-
-		if info.MarkSQL() == "" && o.AfterPublish == checkpoint.Delete {
-			return false, Discard{SQL: fmt.Sprintf("DELETE FROM %s WHERE %s", o.Table.SQL(), where), Deletes: true}, nil
-		}
-		if info.MarkSQL() == "" {
-			return false, Discard{}, nil
-		}
-		return false, Discard{SQL: fmt.Sprintf("UPDATE %s SET %s WHERE %s", o.Table.SQL(), info.MarkSQL(), where), note: note}, nil
+	case marked:
+		return true, Discard{}, nil
 	}
 
-	return true, Discard{}, nil
+	note := ""
+	if err := o.noteFailure(ctx, conn, info, row, why); err != nil {
+		note = "the failure was not recorded in the row: " + postgres.InlineSQL(err.Error())
+	}
+
+	where := postgres.Ident(o.Columns.ID) + " = " + literalID(id)
+	if keys := info.Model.Keys; !info.hasUniqueID() && keys.SecondaryKey != keys.ID { // the id alone could also select an unpublished event
+		where += " AND " + postgres.Ident(keys.SecondaryKey.Name) + " = " + postgres.ShowLiteral(secondary)
+	}
+
+	switch {
+	case info.MarkSQL() != "":
+		remedy = Discard{SQL: fmt.Sprintf("UPDATE %s SET %s WHERE %s", o.Table.SQL(), info.MarkSQL(), where), note: note}
+	case o.AfterPublish == checkpoint.Delete:
+		remedy = Discard{SQL: fmt.Sprintf("DELETE FROM %s WHERE %s", o.Table.SQL(), where), Deletes: true}
+	}
+	return false, remedy, nil
 }
 
 // noteFailure increments the row's attempts and stores the error, if the table has these columns.

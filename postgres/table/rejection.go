@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/internal/rowstatus"
 	"walrelay/postgres"
 )
 
@@ -70,7 +71,7 @@ WHERE n.nspname = $1 AND t.relname = $2 AND c.conname = $3 AND c.contype = 'c'`
 func (o *Outbox) checkFoldsToFalse(ctx context.Context, conn *pgx.Conn, violation *pgconn.PgError) bool {
 	columns := []string{o.Columns.PublishedAt}
 	values := []*string{new("now")}
-	published, _ := parseStates("", o.Published) // readModel has reported any error
+	published, _ := rowstatus.Parse(o.Published) // readModel has reported any error
 	for _, s := range published {
 		columns = append(columns, s.Name)
 		values = append(values, s.Values[0])

@@ -85,9 +85,7 @@ func (o *Outbox) addIDRemedy(info Info) string {
 	if id == decoder.None {
 		id = "row_id"
 	}
-	for info.HasColumn(id) {
-		id = "row_" + id
-	}
+	id = info.unusedName(id)
 	return "or add one, which numbers the existing rows in physical order rather than insertion order:" +
 		postgres.ShowSQL("%s", AddIDSQL(o.Table, info.Kind, postgres.Ident(id))) + "and set OUTBOX_COLUMN_ID=" + plain.Quote(id)
 }
@@ -146,10 +144,6 @@ func (o *Outbox) checkPrivileges(info Info) (all []error) {
 		all = append(all, err)
 	}
 
-	if !o.changesRows() {
-		return append(all, o.checkRowSecurity(info)...)
-	}
-
 	update := "UPDATE"
 	if info.HasPublishedAt {
 		update = fmt.Sprintf("UPDATE (%s)", postgres.Ident(o.Columns.PublishedAt))
@@ -165,14 +159,10 @@ func (o *Outbox) checkPrivileges(info Info) (all []error) {
 	if o.AfterPublish == checkpoint.Delete && !info.can.delete {
 		lacks = append(lacks, "DELETE")
 	}
-	if len(lacks) > 0 {
+	if len(lacks) > 0 && o.changesRows() {
 		all = append(all, o.PrivilegeError(strings.Join(lacks, ", "), nil))
 	}
 
-	return append(all, o.checkRowSecurity(info)...)
-}
-
-func (o *Outbox) checkRowSecurity(info Info) (all []error) {
 	for _, name := range info.hidden {
 		all = append(all, o.HiddenRowsError(name))
 	}

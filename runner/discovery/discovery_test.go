@@ -91,7 +91,7 @@ func TestANameCanBeUsedManyTimes(t *testing.T) {
 		c.tables = append(c.tables, tenant("t_a", oid))
 		c.assignNames()
 		last := &c.tables[oid-1]
-		if c.publication(last.Publication).Name != "" {
+		if c.byName[last.Publication].Name != "" {
 			t.Fatalf("table %d got the publication %s of another", oid, last.Publication)
 		}
 		c.publications = append(c.publications, publication{Name: last.Publication, Tables: []uint32{oid}})

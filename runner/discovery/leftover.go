@@ -58,7 +58,7 @@ func (c *Catalog) findLeftovers() (found []leftover) {
 		}
 
 		l := leftover{slot: s, owner: slot.Owner{Publication: publications[s.Name]}}
-		p := c.publication(l.owner.Publication)
+		p := c.byName[l.owner.Publication]
 		o := c.owners[l.owner.Publication]
 		user := slices.IndexFunc(c.tables, func(t Table) bool { return t.Slot == s.Name || p.lists(t) && !c.matches(t.Name) })
 		empty := p.Name == "" || p.Empty

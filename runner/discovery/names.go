@@ -58,9 +58,6 @@ func (p publication) serves(t Table) bool {
 	return p.lists(t) && (derived || len(p.Tables) == 1 && (!p.Filtered || !shardSuffix.MatchString(p.Name)))
 }
 
-// publication returns the zero value if none has that name.
-func (c *Catalog) publication(name string) publication { return c.byName[name] }
-
 func (c *Catalog) indexPublications() {
 	c.byName = make(map[string]publication, len(c.publications))
 	c.byTable = make(map[uint32][]publication, len(c.publications))
@@ -114,7 +111,7 @@ func (c *Catalog) findPublication(t Table, assigned map[string]bool) (found stri
 
 	// The slot remains the table's if the publication was dropped or emptied. Its relay reports that.
 	if r := t.record.Publication; t.OID != 0 && r.TableOID == t.OID && strings.HasPrefix(r.Version.Name, slot.DefaultName) {
-		p := c.publication(r.Version.Name)
+		p := c.byName[r.Version.Name]
 		if _, hasSlot := c.slotOf(r.Version.Name); hasSlot && (len(p.Tables) == 0 || p.lists(t)) {
 			names = append(names, r.Version.Name)
 		}
@@ -135,7 +132,7 @@ func (c *Catalog) findPublication(t Table, assigned map[string]bool) (found stri
 // isFree reports whether a table can take this name without inheriting another table's events.
 func (c *Catalog) isFree(name string) bool {
 	_, hasSlot := c.slotOf(name)
-	p := c.publication(name)
+	p := c.byName[name]
 	return !hasSlot && (p.Name == "" || p.Empty)
 }
 

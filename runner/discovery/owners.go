@@ -97,13 +97,13 @@ func (s *Scanner) readOwners(ctx context.Context, conn *pgx.Conn, c *Catalog) (e
 func (c *Catalog) currentOwners() map[string]owner {
 	owners := map[string]owner{}
 	for name, o := range c.owners {
-		if _, hasSlot := c.slotOf(name); hasSlot || c.publication(name).Empty {
+		if _, hasSlot := c.slotOf(name); hasSlot || c.byName[name].Empty {
 			owners[name] = o
 		}
 	}
 
 	for _, t := range c.tables {
-		if !t.inherits && (t.hasSlot || c.publication(t.Publication).lists(t)) {
+		if !t.inherits && (t.hasSlot || c.byName[t.Publication].lists(t)) {
 			owners[t.Publication] = owner{c.location, t.OID, t.Name}
 		}
 	}
@@ -119,7 +119,7 @@ func (c *Catalog) RecordOwners(ctx context.Context, conn *pgx.Conn) error {
 
 	var errs []error
 	for _, t := range c.tables {
-		p := c.publication(t.Publication)
+		p := c.byName[t.Publication]
 		comment := owner{c.location, t.OID, t.Name}.String()
 		foreign := p.Comment != "" && !strings.HasPrefix(p.Comment, slot.OwnerComment)
 		if !p.Owned || !p.lists(t) || t.inherits || foreign || p.Comment == comment {

@@ -54,7 +54,7 @@ type Catalog struct {
 
 	slots        []slot.Slot // of the whole server
 	publications []publication
-	byName       map[string]publication
+	byName       map[string]publication   // a missing publication has no name
 	byTable      map[uint32][]publication // those that list a table, or have it as their owner
 	owners       map[string]owner         // by publication, which may have been dropped
 	exists       map[uint32]bool          // for the tables in owners

@@ -37,7 +37,8 @@ type StateCount struct {
 
 // NewOverview combines the reports of several relays, without their history and settings. It modifies reports.
 func NewOverview(info ProcessInfo, reports []Report, v View, now time.Time) Report {
-	all := Report{Status: relay.Status{Now: now, Ready: true}, ProcessInfo: info, Summary: &Summary{States: []StateCount{}}}
+	summary := &Summary{States: []StateCount{}, Polled: map[string]int{}, Paused: map[string]int{}}
+	all := Report{Status: relay.Status{Now: now, Ready: true}, ProcessInfo: info, Summary: summary}
 	filter := strings.ToLower(strings.TrimSpace(v.Filter))
 	var listed []*Report
 	for i := range reports {
@@ -50,14 +51,14 @@ func NewOverview(info ProcessInfo, reports []Report, v View, now time.Time) Repo
 		}
 
 		all.Ready = all.Ready && s.Ready
-		all.Summary.add(s)
+		summary.add(s)
 		if filter == "" || s.matches(filter) {
 			listed = append(listed, s)
 		}
 	}
 
-	all.Summary.Matching = len(listed)
-	slices.SortFunc(all.Summary.States, func(a, b StateCount) int {
+	summary.Matching = len(listed)
+	slices.SortFunc(summary.States, func(a, b StateCount) int {
 		return cmp.Or(cmp.Compare(stateRank(a.State), stateRank(b.State)), cmp.Compare(a.State, b.State))
 	})
 
@@ -93,16 +94,10 @@ func (sum *Summary) add(s *Report) {
 	}
 
 	if reason := s.PollingReason(); reason != "" {
-		if sum.Polled == nil {
-			sum.Polled = make(map[string]int)
-		}
 		sum.Polled[reason]++
 	}
 
 	for _, topic := range s.PausedTopics {
-		if sum.Paused == nil {
-			sum.Paused = make(map[string]int)
-		}
 		sum.Paused[topic]++
 	}
 

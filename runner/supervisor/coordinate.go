@@ -161,16 +161,14 @@ func (p *Pipeline) bid(now, takeFrom time.Time) leader.Bid {
 	a := &p.assignment
 	self := p.group.replica
 	current := p.current.Load()
-	failed := p.failure.Load() != nil
-	able := !failed && current.relay.CanPublish() && now.After(a.avoidUntil)
+	able := p.failure.Load() == nil && current.relay.CanPublish() && now.After(a.avoidUntil)
 	switch a.work.placement.Assignee {
 	case 0:
 		overdue := now.Sub(a.since) >= settleTime && (able || a.work.target == 0)
 		take := current.active() && !a.offered || !now.Before(takeFrom) && (a.work.target == self || overdue)
 		return leader.Bid{Candidate: able, Assignee: take}
 	case self:
-		current.assign()
-		p.placed.Store(true)
+		p.place(true, now)
 		if a.work.target == self {
 			a.since = now
 		}
@@ -178,21 +176,30 @@ func (p *Pipeline) bid(now, takeFrom time.Time) leader.Bid {
 		return leader.Bid{Candidate: able, Assignee: !a.offered}
 	}
 
-	p.placed.Store(true)
-	if current.active() {
-		p.log.Info("handing over to another replica")
-		current.handOver()
-		if failed {
-			a.avoidUntil = now.Add(failurePenalty)
-		}
-	}
-
+	p.place(false, now)
 	return leader.Bid{Candidate: able}
 }
 
-func (in *instance) handOver() {
-	in.revoke()
-	if !in.relay.ReachesKafka() {
-		in.relay.Abort() // a graceful shutdown would only wait for its timeout
+// place starts the relay if its work is assigned here, and otherwise stops it.
+func (p *Pipeline) place(here bool, now time.Time) {
+	defer p.placed.Store(true)
+
+	current := p.current.Load()
+	if here {
+		current.assign()
+		return
+	}
+	if !current.active() {
+		return
+	}
+
+	p.log.Info("handing over to another replica")
+	if p.failure.Load() != nil {
+		p.assignment.avoidUntil = now.Add(failurePenalty)
+	}
+
+	current.revoke()
+	if !current.relay.ReachesKafka() {
+		current.relay.Abort() // a graceful shutdown would only wait for its timeout
 	}
 }

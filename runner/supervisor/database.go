@@ -31,22 +31,16 @@ type database struct {
 
 func (g *Group) database(cfg config.Config) (*database, error) {
 	if g.databases[cfg.Database] == nil {
-		c, err := connConfig(cfg)
+		outbox, err := setup.Outbox(cfg.Setup())
 		if err != nil {
 			return nil, err
 		}
+
+		c := outbox.Database
 		postgres.FollowPrimary(c, g.log)
 		g.databases[cfg.Database] = &database{config: c, queries: postgres.NewPool(c, poolSize), retention: postgres.NewPool(c, poolSize)}
 	}
 	return g.databases[cfg.Database], nil
-}
-
-func connConfig(cfg config.Config) (*pgx.ConnConfig, error) {
-	t, err := setup.Outbox(cfg.Setup())
-	if err != nil {
-		return nil, err
-	}
-	return t.Database, nil
 }
 
 // Identity identifies a database independently of the address by which it is reached.
@@ -54,12 +48,12 @@ type Identity struct{ Server, Database string }
 
 // Connect opens a connection to a pipeline's database and identifies it.
 func Connect(ctx context.Context, cfg config.Config) (conn *pgx.Conn, id Identity, err error) {
-	c, err := connConfig(cfg)
+	outbox, err := setup.Outbox(cfg.Setup())
 	if err != nil {
 		return nil, id, err
 	}
 
-	conn, err = postgres.Connect(ctx, c, 0)
+	conn, err = postgres.Connect(ctx, outbox.Database, 0)
 	if err != nil {
 		return nil, id, err
 	}

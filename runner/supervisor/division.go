@@ -147,21 +147,6 @@ func (w *watcher) bid(p *tablePool, r round, bids map[leader.Unit]leader.Bid) {
 	}
 }
 
-// place starts or stops the relay of a pooled table.
-func (p *Pipeline) place(here bool, now time.Time) {
-	if current := p.current.Load(); here {
-		current.assign()
-	} else if current.active() {
-		p.log.Info("handing over to another replica")
-		current.handOver()
-		if p.failure.Load() != nil {
-			p.assignment.avoidUntil = now.Add(failurePenalty)
-		}
-	}
-
-	p.placed.Store(true)
-}
-
 // owner picks a replica by rendezvous hashing, so that one that joins or leaves moves only its share.
 // It picks one that objects only if all do, so that some replica keeps trying and reports the error.
 func owner(table uint32, candidates, objectors []leader.Replica) (best leader.Replica) {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"syscall"
 	"time"
 )
 
@@ -24,9 +25,11 @@ type Process struct {
 // user. Stdout and Stderr should be nil or files: otherwise a grandchild that holds them open
 // delays Done.
 func Start(cmd *exec.Cmd, as *Account, orphaned os.Signal) (*Process, error) {
-	if err := setAttributes(cmd, as, orphaned); err != nil {
-		return nil, err
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if as != nil {
+		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: as.uid, Gid: as.gid}
 	}
+	signalIfOrphaned(cmd.SysProcAttr, orphaned)
 
 	p := &Process{cmd: cmd, done: make(chan struct{})}
 	started := make(chan error, 1)
@@ -97,7 +100,8 @@ func (p *Process) Wait(ctx context.Context) error {
 // Kill sends SIGKILL to the process group and waits for the process to exit.
 func (p *Process) Kill() error {
 	if p.Running() {
-		if err := killGroup(p.cmd.Process); err != nil {
+		// With Setpgid, the group's number is the child's pid.
+		if err := syscall.Kill(-p.Pid(), syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("kill process %d: %w", p.Pid(), err)
 		}
 	}

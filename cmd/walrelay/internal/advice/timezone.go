@@ -59,7 +59,7 @@ func TimeZone(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.I
 		}, nil
 	}
 
-	if o.AmbiguousTimeColumn(info) == "" || times.confirm(info.Definition.Zone) {
+	if !table.DiffersFromUTC(info.Definition.Zone, time.Now()) || times.confirm(info.Definition.Zone) {
 		return nil, nil
 	}
 
