@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/jackc/pgerrcode"
-	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
@@ -106,23 +105,9 @@ func (c *change) peek(ctx context.Context, s oldShard, from, to outbox.Position)
 	d.Read(c.info.Model.DecoderOptions)
 	d.AcceptOutdated(c.info.Columns)
 
-	tx, err := c.conn.Begin(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer tx.Rollback(ctx)
-
-	if _, err := tx.Exec(ctx, "SET LOCAL statement_timeout = 0"); err != nil { // the command's timeout applies
-		return nil, err
-	}
-
 	// A position holds the start of a commit record, so decoding must continue past it.
-	messages, _ := tx.Query(ctx, `/* walrelay:peek */
-SELECT data FROM pg_logical_slot_peek_binary_changes($1, $2::pg_lsn + 1, NULL, 'proto_version', '1', 'publication_names', $3)`,
-		names.Slot(), to.LSN, pgx.Identifier{names.Publication()}.Sanitize())
-	var message []byte
 	var at outbox.Position
-	_, err = pgx.ForEachRow(messages, []any{&message}, func() error {
+	err = s.slots.Peek(ctx, c.conn, to.LSN+1, 0, func(message []byte) error {
 		kind, err := d.Decode(message)
 		if _, oneRow := errors.AsType[*decoder.RowError](err); err != nil && !oneRow {
 			return err
