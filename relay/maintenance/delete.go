@@ -63,8 +63,6 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 		r.expired += " AND " + state
 	}
 	r.hasStatus = o.Pending != "" || state != ""
-
-	r.unsent = "false"
 	return r, nil
 }
 
@@ -85,7 +83,7 @@ func (r *retention) deleteWhere(ctx context.Context, conn *pgx.Conn, table outbo
 		walk = r.deleteByID
 	}
 
-	total, err := walk(ctx, conn, table, expired+r.horizon.conditionSQL())
+	total, err := walk(ctx, conn, table, expired)
 	if total > 0 {
 		r.log.Debug("deleted old rows", "rows", total, "older_than", r.keep)
 	}

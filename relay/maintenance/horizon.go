@@ -2,7 +2,6 @@ package maintenance
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -18,74 +17,35 @@ const (
 	horizonPoll = 50 * time.Millisecond
 )
 
-// errStreamLags postpones the first deletion. Later rounds fall back on an earlier snapshot.
-var errStreamLags = errors.New("the stream has not caught up yet, so it is unknown which rows were inserted as published")
+// horizonSQL returns the end of the WAL, the snapshot, and the catalog_xmin of slot $1. All older transactions have
+// ended before the slot's confirmed position.
+const horizonSQL = `/* walrelay:retention-horizon */
+SELECT pg_current_wal_flush_lsn(), pg_snapshot_xmax(s)::xid, ARRAY(SELECT pg_snapshot_xip(s)::xid)::text,
+       coalesce((SELECT catalog_xmin FROM pg_replication_slots WHERE slot_name = $1::text), pg_snapshot_xmin(s)::xid)
+FROM pg_current_snapshot() s`
 
-// horizon keeps retention from rows that the stream has not read. A row can be expired as soon as it is inserted, and
-// only the stream can tell that it was never sent.
-type horizon struct {
-	streamed func() (pglogrepl.LSN, bool) // see Options.Streamed
-
-	passed  *snapshot // the stream has read all that is visible in it
-	awaited *snapshot // a later one
-}
-
-type snapshot struct {
-	lsn     pglogrepl.LSN
-	nextXID uint32
-	running string // an array of transaction ids
-}
-
-func (h *horizon) position() (lsn pglogrepl.LSN, streams bool) {
-	if h.streamed == nil {
-		return 0, false
-	}
-	return h.streamed()
-}
-
-// advance waits briefly for the stream to pass the present.
-func (h *horizon) advance(ctx context.Context, conn *pgx.Conn) error {
-	if _, streams := h.position(); !streams {
-		h.passed = nil
-		h.awaited = nil
-		return nil
+// awaitStream waits briefly for the stream to pass the present, and returns AND and the condition that it has read a row o.
+// A row can be expired as soon as it is inserted, and only the stream can tell that it was never sent.
+func (r *retention) awaitStream(ctx context.Context, conn *pgx.Conn) (read string, lags bool, err error) {
+	var end pglogrepl.LSN
+	var next, confirmed uint32
+	var running string
+	if err := postgres.Prepared(ctx, conn, horizonSQL, r.outbox.Names.Slot()).Scan(&end, &next, &running, &confirmed); err != nil {
+		return "", false, fmt.Errorf("read the current snapshot: %w", err)
 	}
 
-	h.check()
-	if h.awaited == nil {
-		var now snapshot
-		err := postgres.Prepared(ctx, conn, `/* walrelay:retention-horizon */
-SELECT pg_current_wal_flush_lsn(), pg_snapshot_xmax(s)::xid::text::bigint, ARRAY(SELECT pg_snapshot_xip(s)::xid)::text FROM pg_current_snapshot() s`).
-			Scan(&now.lsn, &now.nextXID, &now.running)
-		if err != nil {
-			return fmt.Errorf("read the current snapshot: %w", err)
+	const before = " AND age(o.xmin) NOT BETWEEN 0 AND age('%d'::xid)" // a frozen row keeps its xmin, which can have any age
+	for began := time.Now(); time.Since(began) < horizonWait; {
+		lsn, streams := r.streamed()
+		if !streams {
+			break
 		}
-		h.awaited = &now
-	}
-
-	for began := time.Now(); h.awaited != nil && time.Since(began) < horizonWait; h.check() {
+		if lsn >= end {
+			return fmt.Sprintf(before+" AND o.xmin <> ALL (%s::xid[])", next, postgres.Literal(running)), false, nil
+		}
 		if err := timing.Sleep(ctx, horizonPoll); err != nil {
-			return err
+			return "", false, err
 		}
 	}
-	if h.passed == nil {
-		return errStreamLags
-	}
-	return nil
-}
-
-func (h *horizon) check() {
-	if lsn, _ := h.position(); h.awaited != nil && lsn >= h.awaited.lsn {
-		h.passed = h.awaited
-		h.awaited = nil
-	}
-}
-
-// conditionSQL returns AND and the condition that the stream has read a row o, or "". A frozen row keeps its xmin,
-// which can have any age.
-func (h *horizon) conditionSQL() string {
-	if h.passed == nil {
-		return ""
-	}
-	return fmt.Sprintf(" AND age(o.xmin) NOT BETWEEN 0 AND age('%d'::xid) AND o.xmin <> ALL (%s::xid[])", h.passed.nextXID, postgres.Literal(h.passed.running))
+	return fmt.Sprintf(before, confirmed), true, nil
 }

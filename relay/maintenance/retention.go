@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -47,9 +48,9 @@ type retention struct {
 	last       prometheus.Gauge
 	loggedOwn  bool
 
-	horizon  horizon
-	unstored func() table.Unsent // may be nil
-	released time.Time           // state.Ignored.Released, as of the last round
+	streamed func() (pglogrepl.LSN, bool) // see Options.Streamed
+	unstored func() table.Unsent          // may be nil
+	released time.Time                    // state.Ignored.Released, as of the last round
 	prefixes map[outbox.Table]*unsentPrefix
 	keeping  atomic.Pointer[postgres.FatalError] // why the last complete round has kept expired rows, or nil
 
@@ -78,7 +79,7 @@ func newRetention(o Options) *retention {
 	r.partitions = newPartitions(o)
 	r.partitions.isLeader = r.isLeader
 	r.partitions.empty = r.emptyPartition
-	r.horizon.streamed = o.Streamed
+	r.streamed = o.Streamed
 	r.unstored = o.UnstoredIgnored
 	r.prefixes = map[outbox.Table]*unsentPrefix{}
 	r.pool = cmp.Or(o.RetentionPool, postgres.NewPool(o.Outbox.Database, 1))
@@ -182,10 +183,27 @@ func (r *retention) prepare(ctx context.Context, conn *pgx.Conn) (err error) {
 		r.log.Info("retention deletes only the rows that satisfy this part of OUTBOX_PENDING, because others may be another publisher's", "condition", own)
 	}
 
-	if err := r.horizon.advance(ctx, conn); err != nil {
+	streams := false
+	if r.streamed != nil {
+		_, streams = r.streamed()
+	}
+	if !streams {
+		return r.excludeUnsent(ctx, conn, false)
+	}
+
+	read, lags, err := r.awaitStream(ctx, conn)
+	if err != nil {
 		return err
 	}
-	return r.excludeUnsent(ctx, conn)
+	if err := r.excludeUnsent(ctx, conn, true); err != nil {
+		return err
+	}
+
+	r.rows.expired += read
+	if lags { // the stream may not even have read a partition that has expired
+		r.rows.published += read
+	}
+	return nil
 }
 
 func (r *retention) roundOn(ctx context.Context, conn *pgx.Conn) error {

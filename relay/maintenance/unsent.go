@@ -20,7 +20,7 @@ import (
 // keeps such a row until an operator makes it pending, or runs walrelay release-ignored.
 
 // excludeUnsent removes those rows from r.rows.
-func (r *retention) excludeUnsent(ctx context.Context, conn *pgx.Conn) error {
+func (r *retention) excludeUnsent(ctx context.Context, conn *pgx.Conn, streams bool) error {
 	var unstored table.Unsent
 	if r.unstored != nil { // first, because rows move from there to the record
 		unstored = r.unstored()
@@ -38,7 +38,6 @@ func (r *retention) excludeUnsent(ctx context.Context, conn *pgx.Conn) error {
 		clear(r.prefixes)
 	}
 
-	_, streams := r.horizon.position()
 	unsent, err := UnsentSQL(ctx, conn, &r.outbox, r.rows.info, record, streams)
 	if err != nil {
 		return err

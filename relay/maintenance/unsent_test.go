@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"walrelay/postgres/slot"
 	"walrelay/test/storetest"
 )
 
@@ -29,6 +30,38 @@ func TestRowsThatTheStreamHasNotReadStay(t *testing.T) {
 	r.Exec(t, "INSERT INTO outbox (aggregate_id, published_at) VALUES ('unread', 'epoch')")
 	storetest.Must(t, ret.deleteRows(t.Context(), r.Conn, r.Outbox.Table))
 	r.Expect(t, "SELECT aggregate_id FROM outbox", "unread")
+}
+
+func TestLaggingStreamIsNoFailure(t *testing.T) {
+	r := storetest.New(t, plainOutbox+"; INSERT INTO outbox (aggregate_id, published_at) VALUES ('read', 'epoch')")
+	name := r.List(t, "SELECT slot_name FROM pg_create_logical_replication_slot(current_database(), 'pgoutput', true)")
+	r.Outbox.Names = slot.NewNames(name, "walrelay")
+	r.Exec(t, "INSERT INTO outbox (aggregate_id, published_at) VALUES ('unread', 'epoch')")
+
+	// Other slots of the server can hold back catalog_xmin.
+	want := r.List(t, `SELECT aggregate_id FROM outbox o, pg_replication_slots
+		WHERE slot_name = current_database() AND (aggregate_id = 'unread' OR age(o.xmin) <= age(catalog_xmin)) ORDER BY id`)
+	calls := 0
+	ret := retentionOf(r, func() (pglogrepl.LSN, bool) { calls++; return 0, calls < 3 }) // that ends the wait
+	storetest.Must(t, ret.roundOn(t.Context(), r.Conn))
+	r.Expect(t, "SELECT aggregate_id FROM outbox ORDER BY id", want)
+}
+
+func TestPartitionThatTheStreamHasNotReadStays(t *testing.T) {
+	d := newDaily(t)
+	name := d.db.Text(t, "SELECT current_database()")
+	if _, err := d.conn.Exec(t.Context(), "SELECT pg_create_logical_replication_slot($1, 'pgoutput', true)", name); err != nil {
+		t.Fatal(err)
+	}
+	d.db.Exec(t, d.insertSQL(10, "SENT"))
+
+	calls := 0
+	d.outbox.Names = slot.NewNames(name, "walrelay")
+	d.streamed = func() (pglogrepl.LSN, bool) { calls++; return 0, calls < 3 }
+	storetest.Must(t, d.roundOn(t.Context(), d.conn))
+	if n := d.db.Text(t, "SELECT count(*) FROM outbox"); n != "10" {
+		t.Errorf("%s rows are left, want 10", n)
+	}
 }
 
 func TestPollingKeepsRowsThatHaveGotTheDefault(t *testing.T) {
