@@ -71,6 +71,14 @@ func (f flags) release(cmd *cobra.Command, conn *pgx.Conn, o *table.Outbox) erro
 		return fmt.Errorf("table %s is missing or has no column %q, so retention deletes nothing", o.Table, o.Columns.PublishedAt)
 	}
 
+	_, why, err := state.For(o).CheckAccess(ctx, conn)
+	if err != nil {
+		return err
+	}
+	if why != "" {
+		return &postgres.FatalError{Reason: "rows cannot be released without walrelay_state", Remedy: why}
+	}
+
 	record, err := state.For(o).ReadIgnored(ctx, conn, info)
 	if err != nil {
 		return err
