@@ -132,16 +132,20 @@ func (ctl *Controller) guardIfNoLeader(ctx context.Context) error {
 			return ctl.checkLimit(status)
 		}
 
-		lock := leader.New(sql.PgConn(), info.TableOID, ctl.outbox.Shard)
-		if acquired, err := lock.TryAcquire(ctx); !acquired {
-			return err
-		}
-
-		return ctl.shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) error {
+		return ctl.ifNoLeader(ctx, sql, info, func(ctx context.Context) error {
 			_, err := ctl.guard(ctx)
 			return err
 		})
 	})
+}
+
+// ifNoLeader runs f with the advisory lock on sql, unless another relay holds that.
+func (ctl *Controller) ifNoLeader(ctx context.Context, sql *pgx.Conn, info table.Info, f func(context.Context) error) error {
+	lock := leader.New(sql.PgConn(), info.TableOID, ctl.outbox.Shard)
+	if acquired, err := lock.TryAcquire(ctx); !acquired {
+		return err
+	}
+	return ctl.shared.Lease.Hold(ctx, lock, leader.PingInterval, f)
 }
 
 func (ctl *Controller) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, status slot.Status) (created bool, err error) {
@@ -182,12 +186,7 @@ func (ctl *Controller) ReplaceLostSlot(ctx context.Context) error {
 			return nil
 		}
 
-		lock := leader.New(sql.PgConn(), info.TableOID, ctl.outbox.Shard)
-		if acquired, err := lock.TryAcquire(ctx); !acquired {
-			return err
-		}
-
-		return ctl.shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) error {
+		return ctl.ifNoLeader(ctx, sql, info, func(ctx context.Context) error {
 			return ctl.withSlot(ctx, func(sql *pgx.Conn, _ table.Info, status slot.Status) (err error) {
 				if ctl.decide(status).recreate { // another relay may have been faster
 					_, err = ctl.recreateOutsideSession(ctx, sql, status)
