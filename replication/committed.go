@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
@@ -19,23 +18,27 @@ import (
 	"walrelay/postgres"
 )
 
-// Some ORMs insert a row and fill it in before the commit, but the stream has only the insert. With RELAY_MODE=auto, a
-// session therefore compares the first event of each type with its row. If they differ, or a later sample does (updateCheck),
-// the process reads every event of that type from the table.
+// Some ORMs insert a row and fill it in before the commit, but the stream has only the insert. With RELAY_MODE=auto, the
+// process therefore compares the first event of each type with its row. If the inserting transaction has changed that row,
+// or a later sample (updateCheck), it reads every event of the type from the table.
 
 const (
-	// maxCheckedTypes bounds the memory and the queries if a writer puts an id into the type.
-	maxCheckedTypes = 4096
+	// maxTypes bounds the memory and the queries if a writer puts an id into the type.
+	maxTypes = 4096
 
 	// visibilityWait is how long the first event of a type waits for its transaction to become visible. A commit
 	// that waits for a synchronous standby can take any time, and must not stop a stream that needs no table.
 	visibilityWait = 2 * time.Second
 
-	// rereadIdle is how long the lookup connection stays open after it has read an event of an updated type.
-	rereadIdle = time.Minute
+	// freshAge is the age up to which a row is unlikely to have been edited since its commit.
+	freshAge = time.Second
 
-	// refusedPause is how long no event is compared after the server has refused a comparison.
-	refusedPause = time.Minute
+	// How long the lookup connection stays open after a comparison, and after reading an event of an updated type.
+	comparedIdle = 500 * time.Millisecond
+	rereadIdle   = time.Minute
+
+	// refusedPauseFactor is the pause after a comparison that the server has refused, as a multiple of its duration or of a second.
+	refusedPauseFactor = 5
 )
 
 // eventType is a hash of the aggregate type and the event type.
@@ -47,83 +50,110 @@ func typeOf(ev *outbox.Event) eventType {
 	return eventType(31*maphash.Bytes(typeSeed, ev.AggregateType) + maphash.Bytes(typeSeed, ev.EventType))
 }
 
-// typeChecks is what the stream goroutine knows about the types of a session.
+// typeState is what the comparisons have shown about a type.
+type typeState uint8
+
+const (
+	unknownType  typeState = iota
+	doubtfulType           // a later transaction may have changed its row, so only a fresh event can decide
+	completeType           // an event has matched its row, or had none
+	updatedType            // its events are read from the table
+)
+
+// typeChecks is what the process knows about the types. Only the stream goroutine uses it.
 type typeChecks struct {
-	checked   map[eventType]bool // an event has matched its row, or had none
-	invisible bool               // the last comparison has found its transaction invisible, even after visibilityWait
-	rereadAt  time.Time
-	refusedAt time.Time
+	states      map[eventType]typeState
+	invisible   bool      // the last comparison has found its transaction invisible, even after visibilityWait
+	pausedUntil time.Time // after the server has refused a comparison
+	logged      bool      // that a type is updated
 }
 
-// useCommitted replaces the streamed row with the table's version, if the application may have completed that after the insert.
+// useCommitted replaces the streamed row with the table's version, if the application has completed that after the insert.
 func (s *session) useCommitted(r *streamedRow) error {
+	types := &s.source.types
 	if sampled := s.updates.differing.Load(); sampled != nil {
 		s.updates.differing.Store(nil)
 		s.rereadType(sampled.eventType, sampled.id)
 	}
 
 	kind := typeOf(r.event)
-	updated := s.source.updatedTypes[kind]
-	if !updated && (s.types.checked[kind] || len(s.types.checked) >= maxCheckedTypes || time.Since(s.types.refusedAt) < refusedPause) {
+	state := types.states[kind]
+	if state == completeType || (state == unknownType && len(types.states) >= maxTypes) {
+		return nil
+	}
+
+	updated := state == updatedType
+	if (state == doubtfulType && !s.isFresh()) || (!updated && time.Now().Before(types.pausedUntil)) {
 		return nil
 	}
 	if s.decoder.Outdated() || s.decoder.RelationID() != s.info.TableOID || !r.id.IsComplete() {
 		return nil // refresh has read the row, or the table cannot have it
 	}
 
-	if updated {
-		s.types.rereadAt = time.Now()
-	}
 	stored, err := s.awaitCommitted(r.id, updated)
-	switch {
-	case !updated && postgres.HasCode(err, pgerrcode.TooManyConnections, pgerrcode.QueryCanceled):
-		s.skipComparisons(err)
-		return s.resumeReading()
-	case err != nil || stored.invisible:
+	if err != nil || stored.unknown {
 		return err
-	case stored.event == nil || stored.equals(r):
-		s.types.checked[kind] = true
-	case stored.mayBeCommitted(updated):
+	}
+
+	fresh := s.isFresh() // after the query, which can be slow
+	differs := stored.event != nil && !stored.equals(r)
+	switch {
+	case differs && stored.isCommitted(updated, fresh):
 		r.event = stored.event
 		r.fault = stored.fault
 		s.window.KeepOrder(r.event)
-		if stored.sameXID || stored.laterCommand { // otherwise the next event of the type decides
-			s.rereadType(kind, r.id.ID())
-		}
+		s.rereadType(kind, r.id.ID())
+	case updated:
+	case differs && !fresh:
+		types.states[kind] = doubtfulType
+	default:
+		types.states[kind] = completeType
 	}
 	return nil
 }
 
-// skipComparisons lets a stream continue that needs no other connection, and no query.
-func (s *session) skipComparisons(err error) {
-	if s.types.refusedAt.IsZero() {
-		s.log.Info("cannot compare events with their rows: publishing the inserted values", "error", err)
-	}
-	s.types.refusedAt = time.Now()
+// isFresh reports whether the current transaction has committed moments ago.
+func (s *session) isFresh() bool {
+	return s.live() && s.source.lifecycle.Clock().Since(s.txn.begin.CommitTime) < freshAge
 }
 
 func (s *session) rereadType(kind eventType, row string) {
-	types := s.source.updatedTypes
-	if len(types) == 0 {
-		s.log.Info("the application changes rows after inserting them: events of those types are read from the table, with one query each", "row", row)
+	types := &s.source.types
+	if !types.logged {
+		types.logged = true
+		s.log.Info("the application completes rows after inserting them: events of those types are read from the table, with one query each", "row", row)
 	}
-	if len(types) < maxCheckedTypes {
-		types[kind] = true
+	if types.states[kind] != unknownType || len(types.states) < maxTypes {
+		types.states[kind] = updatedType
 	}
 }
 
-// awaitCommitted reads the row once the table is not locked and the transaction is visible. Unless the row is
-// required, the second wait is limited.
+// awaitCommitted reads the row once the transaction is visible. Unless the row is required, that wait is limited, and
+// the stream continues if the table is locked or the server refuses the query or its connection.
 func (s *session) awaitCommitted(row checkpoint.Row, required bool) (storedRow, error) {
+	types := &s.source.types
 	began := time.Now()
+	idle := comparedIdle
+	if required {
+		idle = rereadIdle
+	}
+	s.lookup.keepFor(idle)
+
 	for delay := retryMin; ; delay = min(2*delay, retryMax) {
 		stored, err := s.lookup.readCommitted(row, s.txn.begin.XID)
 		switch {
+		case !required && isRefusal(err):
+			if types.pausedUntil.IsZero() {
+				s.log.Info("cannot compare events with their rows: publishing the inserted values", "error", err)
+			}
+			types.pausedUntil = time.Now().Add(refusedPauseFactor * max(time.Since(began), time.Second))
+			s.lookup.close()
+			return storedRow{unknown: true}, s.resumeReading()
 		case postgres.IsLockTimeout(err):
 		case err != nil:
 			return stored, fmt.Errorf("compare row %s with the table: %w", row.ID(), err)
-		case !stored.invisible, !required && (s.types.invisible || time.Since(began) >= visibilityWait):
-			s.types.invisible = stored.invisible
+		case !stored.unknown, !required && (types.invisible || time.Since(began) >= visibilityWait):
+			types.invisible = stored.unknown
 			return stored, nil
 		}
 
@@ -140,21 +170,22 @@ type storedRow struct {
 	event *outbox.Event // nil if the table has none
 	fault *decoder.RowError
 
-	invisible bool // the inserting transaction is not visible yet
-	pending   bool
-	large     bool // its payload was not read
-	sameXID   bool // that transaction has written this version, outside a savepoint
-
+	unknown      bool // the inserting transaction is not visible yet, or the query was refused
+	pending      bool
+	large        bool // its payload was not read
+	sameXID      bool // that transaction has written this version, outside a savepoint
 	laterCommand bool // the transaction that has written this version had written before
-	commandLost  bool // that is unknown, because an update that was rolled back, such as the dry run, resets cmin
 }
 
-// mayBeCommitted reports whether the inserting transaction may have left this version. A savepoint has its own transaction
-// id, so SQL can tell it from a later transaction only if the update was that one's first write. In doubt, a pending row is
-// what a poll would publish. Any other may have been erased after publishing.
-func (v storedRow) mayBeCommitted(typeIsUpdated bool) bool {
+// isCommitted reports whether to take this version for the one that the inserting transaction has left.
+//
+// A savepoint has its own transaction id, which SQL cannot tell from that of a later transaction. Such a version
+// therefore counts only if the type is known to be updated, or if the commit was moments ago. It must also be
+// pending and have a payload, because a job may erase published rows.
+func (v storedRow) isCommitted(typeIsUpdated, fresh bool) bool {
 	erased := !v.large && slices.Contains([]string{"", "{}", "null"}, string(v.event.Payload))
-	return v.sameXID || (v.pending && !erased && (typeIsUpdated || v.laterCommand || v.commandLost))
+	mayBeSavepoint := typeIsUpdated || (fresh && v.laterCommand)
+	return v.sameXID || (mayBeSavepoint && v.pending && !erased)
 }
 
 func (v storedRow) equals(r *streamedRow) bool {
@@ -198,8 +229,8 @@ func (l *lookup) readCommitted(row checkpoint.Row, xid uint32) (stored storedRow
 	}
 
 	values := found[0][1:]
-	stored.invisible = !snapshot.Sees(xid)
-	if stored.invisible || values[xminColumn] == nil {
+	stored.unknown = !snapshot.Sees(xid)
+	if stored.unknown || values[xminColumn] == nil {
 		return stored, nil
 	}
 
@@ -207,7 +238,6 @@ func (l *lookup) readCommitted(row checkpoint.Row, xid uint32) (stored storedRow
 	stored.large = string(values[largeColumn]) == "t"
 	stored.sameXID = string(values[xminColumn]) == strconv.FormatUint(uint64(xid), 10)
 	stored.laterCommand = string(values[cminColumn]) != "0"
-	stored.commandLost = string(values[xmaxColumn]) != "0"
 	stored.event, stored.fault, err = l.decode(values)
 	return stored, err
 }

@@ -56,11 +56,13 @@ func (s *session) fillsNewPartition() (bool, error) {
 	err := s.lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, newPartitionSQL, t.described, fmt.Sprint(t.begin.XID)).Scan(&t.movesRows)
 	})
+	t.described = 0
+	if isRefusal(err) { // in doubt, the rows count as ignored
+		return false, s.resumeReading()
+	}
 	if err != nil {
 		return false, fmt.Errorf("look up the partition of a row that is not pending: %w", err)
 	}
-
-	t.described = 0
 	return t.movesRows, nil
 }
 

@@ -82,7 +82,6 @@ type session struct {
 	shutdown      shutdown
 	retrySchedule retrySchedule
 	lookup        lookup
-	types         typeChecks
 
 	// Shared by the goroutines.
 	tracker   *checkpoint.Tracker

@@ -71,7 +71,7 @@ type Source struct {
 	heldBytes     int
 
 	readsCommitted bool
-	updatedTypes   map[eventType]bool // their events are read from the table; used only by the stream
+	types          typeChecks
 
 	verified      atomic.Bool // Verify has opened a replication connection
 	warnedChanged atomic.Bool
@@ -119,9 +119,10 @@ func (p Phase) Active() bool { return p != PhaseStopped && p != PhaseConnecting 
 func New(o Options) *Source {
 	src := &Source{
 		cfg: o.Config, outbox: *o.Shared.Outbox, shared: o.Shared, lifecycle: o.Lifecycle, stateTable: state.For(o.Shared.Outbox),
-		onTakeoverRequest: o.OnTakeoverRequest, readsCommitted: o.ReadsCommitted, updatedTypes: make(map[eventType]bool),
+		onTakeoverRequest: o.OnTakeoverRequest, readsCommitted: o.ReadsCommitted,
 		sweep: o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}
+	src.types.states = make(map[eventType]typeState)
 	src.timeout.value = minSenderTimeout
 	src.next.discarded = make(map[checkpoint.Row]bool)
 	src.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})

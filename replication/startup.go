@@ -179,7 +179,6 @@ func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 	su.shared.DeadLetters.Buffer.SetRowEncoder(s.decoder.TextRecord)
 	s.window.EnableResend(delivery.ResendOptions{CheckLease: s.checkLease, EncodeRow: s.decoder.TextRecord})
 	s.updates.wanted.Store(true)
-	s.types.checked = make(map[eventType]bool)
 	s.txn.position.Timeline = su.slot.Moves.Timeline(su.origin.timeline)
 	return s, nil
 }

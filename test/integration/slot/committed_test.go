@@ -15,28 +15,22 @@ func filledIn(n int, savepoint string) string {
 
 func TestAutoPublishesTheCommittedRow(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		savepoint string
-		options   []fixture.Option
-	}{
-		"defaults":  {},
-		"savepoint": {savepoint: "SAVEPOINT s;"},
-		"delete": {options: []fixture.Option{
-			fixture.Set("RELAY_AFTER_PUBLISH", "delete"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Payload("bytea"),
-		}},
+	for name, options := range map[string][]fixture.Option{
+		"defaults": nil,
+		"delete":   {fixture.Set("RELAY_AFTER_PUBLISH", "delete"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Payload("bytea")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := auto(t, c.options...)
+			f := auto(t, options...)
 			r := streaming(t, f)
 			f.DB.Exec(t, strings.Replace(insert(1), "placed", "complete", 1)) // another type proves nothing
 			f.Events(t, 1)
-			f.DB.Exec(t, filledIn(2, c.savepoint)+insert(3))
-			f.DB.Exec(t, filledIn(4, c.savepoint))
+			f.DB.Exec(t, filledIn(2, "")+insert(3))
+			f.DB.Exec(t, filledIn(4, "SAVEPOINT s;"))
 			f.Events(t, 4)
 			stop(t, f, r)
 
-			f.DB.Exec(t, filledIn(5, c.savepoint))
+			f.DB.Exec(t, filledIn(5, ""))
 			r = streaming(t, f)
 			f.Settled(t)
 			r.Stop(t)
@@ -54,6 +48,19 @@ func TestAutoPublishesTheCommittedRow(t *testing.T) {
 	}
 }
 
+// Only an event that is read within a second shows the savepoint, so a busy machine may need several.
+func TestSavepointIsRecognizedInANewEvent(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	streaming(t, f)
+	events := 0
+	fixture.Await(t, "an event has its committed payload", func() bool {
+		events++
+		f.DB.Exec(t, filledIn(1, "SAVEPOINT s;"))
+		return string(f.Events(t, events)[events-1].Value) == "1"
+	})
+}
+
 func TestCompleteRowsAreNotReadAgain(t *testing.T) {
 	t.Parallel()
 	f := auto(t)
@@ -62,7 +69,7 @@ func TestCompleteRowsAreNotReadAgain(t *testing.T) {
 	f.DB.Exec(t, insert(1)+"UPDATE outbox SET note = 'checked'")
 	f.Settled(t)
 	stop(t, f, r)
-	if strings.Contains(r.Log(), "the application changes rows") {
+	if strings.Contains(r.Log(), "rows after inserting them") {
 		t.Error("the update of another column counts as a change of the event")
 	}
 
@@ -77,8 +84,8 @@ func TestLaterEditDoesNotReplaceTheEvent(t *testing.T) {
 	f := auto(t)
 	stop(t, f, streaming(t, f))
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', 'a', 'placed', '1' FROM generate_series(1, 100)")
-	f.DB.Exec(t, strings.Replace(insert(1), "placed", "paid", 1)+insert(1)) // the dry runs take the first 100 rows and the last
-	f.DB.Exec(t, "UPDATE outbox SET payload = CASE event_type WHEN 'paid' THEN '2' ELSE '{}' END::jsonb")
+	f.DB.Exec(t, strings.Replace(insert(1), "placed", "paid", 1)+insert(1))         // the dry runs take the first 100 rows and the last
+	f.DB.Exec(t, "CREATE TABLE edits AS SELECT 1; UPDATE outbox SET payload = '2'") // a second write, as in a savepoint
 
 	r := streaming(t, f)
 	for _, record := range f.Events(t, 102) {
@@ -86,9 +93,10 @@ func TestLaterEditDoesNotReplaceTheEvent(t *testing.T) {
 			t.Fatalf("topic %s has the payload %s, want 1", record.Topic, record.Value)
 		}
 	}
-	if strings.Contains(r.Log(), "the application changes rows") {
+	if strings.Contains(r.Log(), "read from the table") {
 		t.Error("the relay reads every event from the table")
 	}
+	r.Await(t, "the application changes rows")
 }
 
 func TestStreamContinuesAtTheConnectionLimit(t *testing.T) {
@@ -100,4 +108,38 @@ func TestStreamContinuesAtTheConnectionLimit(t *testing.T) {
 
 	f.DB.Exec(t, insert(1)+insert(2))
 	expect(t, f, "1 2")
+}
+
+func TestStreamOfPartitionsContinuesAtTheConnectionLimit(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.Partitioned())
+	role := f.UseRelayRole(t)
+	streaming(t, f)
+	f.DB.Exec(t, "ALTER ROLE "+role+" CONNECTION LIMIT 1")
+
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Order', 'a', 'placed', now());"+insert(1))
+	expect(t, f, "1")
+}
+
+func TestLockedTableDoesNotStopTheStream(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	streaming(t, f)
+	locker := f.DB.Connect(t)
+	if _, err := locker.Exec(t.Context(), "BEGIN;"+insert(1)+"COMMIT; BEGIN; LOCK outbox"); err != nil {
+		t.Fatal(err)
+	}
+	f.Events(t, 1)
+}
+
+func TestOversizedRowIsNoUpdate(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	r := streaming(t, f)
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'big', 'placed', to_jsonb(repeat('x', 2000000)))")
+	f.DB.Exec(t, insert(1))
+	f.Events(t, 1)
+	if strings.Contains(r.Log(), "read from the table") {
+		t.Error("the relay reads every event from the table")
+	}
 }
