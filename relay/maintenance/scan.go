@@ -64,7 +64,8 @@ func (p *partitions) scanByID(ctx context.Context, conn *pgx.Conn, day partition
 
 	s.recheck = fmt.Sprintf("%s > %d", id, highest)
 	sql := fmt.Sprintf(`/* walrelay:scan */ SELECT %[1]s, coalesce(max(%[2]s), $2::bigint)
-FROM (SELECT *, xmin FROM %[3]s o WHERE %[2]s >= $1::bigint ORDER BY %[2]s FETCH FIRST %[4]d ROWS WITH TIES) o`, p.findingsSQL(), id, day.table.SQL(), scanBatch)
+FROM (SELECT *, xmin FROM %[3]s o WHERE %[2]s >= $1::bigint ORDER BY %[2]s FETCH FIRST %[4]d ROWS WITH TIES) o`,
+		p.findingsSQL(), id, day.table.SQL(), scanBatch)
 	for from := int64(math.MinInt64); p.isLeader(); {
 		var last int64
 		began := time.Now()
