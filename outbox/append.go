@@ -59,8 +59,8 @@ type SQLTx interface {
 // NewAppender returns an Appender for the table that cfg describes. Empty fields have the relay's
 // defaults. Each status column in cfg.Pending is set to its first value.
 //
-// Append cannot write a field of a JSON column. It does not store an event id, aggregate type,
-// aggregate id or event type whose column is "-". Without an event id, it returns the zero id.
+// The event id, aggregate type, aggregate id, event type and payload each need a column of their
+// own, so NewAppender refuses "-" and column.field for them.
 func NewAppender(cfg Config) (*Appender, error) {
 	defaults := env.Options{Environment: map[string]string{}, SetDefaultsForZeroValuesOnly: true}
 	if err := env.ParseWithOptions(&cfg, defaults); err != nil {
@@ -73,6 +73,10 @@ func NewAppender(cfg Config) (*Appender, error) {
 	}
 
 	a := &Appender{&appenderConfig{table: table, columns: cfg.Columns}}
+	if err := a.checkRequiredColumns(); err != nil {
+		return nil, err
+	}
+
 	pending, err := rowstatus.Parse(cfg.Pending)
 	if err != nil {
 		return nil, fmt.Errorf("OUTBOX_PENDING: %w", err)
@@ -133,28 +137,23 @@ func (a *Appender) append(ctx context.Context, d Draft, exec func(query string, 
 	return id, nil
 }
 
-// optionalBit selects the INSERT statements that have a field after the payload.
-func optionalBit(field int) int { return 1 << (field - payloadField - 1) }
-
 // hexKeyBit selects the INSERT statements that take the key in hexadecimal.
 const hexKeyBit = 1 << 3
 
 // insert returns the statement and arguments for a row. It omits unused optional columns, which the
 // table may lack.
 func (a *Appender) insert(row fields) (query string, args []any) {
-	args = make([]any, 0, len(row))
+	args = append(make([]any, 0, len(row)), row[:payloadField+1]...)
 	set := 0
 	if needsHex(row[keyField]) {
 		set = hexKeyBit
 		row[keyField] = hexKey(row[keyField])
 	}
 
-	for i, value := range row {
-		if value != nil || i == payloadField {
+	for i, value := range row[payloadField+1:] {
+		if value != nil {
+			set |= 1 << i
 			args = append(args, value)
-		}
-		if value != nil && i > payloadField {
-			set |= optionalBit(i)
 		}
 	}
 
@@ -166,17 +165,14 @@ func (a *Appender) statement(set int) string {
 	var columns, params []string
 	names := a.names()
 	for i, name := range append(names[:], a.statusColumns...) {
-		unused := i > payloadField && i < len(names) && set&optionalBit(i) == 0
-		if unused || (i < payloadField && name == noColumn) {
-			continue
+		if i <= payloadField || i >= len(names) || set&(1<<(i-payloadField-1)) != 0 {
+			columns = append(columns, pgx.Identifier{name}.Sanitize())
+			param := "$" + strconv.Itoa(len(columns))
+			if i == keyField && set&hexKeyBit != 0 {
+				param = a.hexKeySQL(param)
+			}
+			params = append(params, param)
 		}
-
-		columns = append(columns, pgx.Identifier{name}.Sanitize())
-		param := "$" + strconv.Itoa(len(columns))
-		if i == keyField && set&hexKeyBit != 0 {
-			param = a.hexKeySQL(param)
-		}
-		params = append(params, param)
 	}
 	return fmt.Sprintf("INSERT INTO %s (%s) VALUES (%s)", a.table.SQL(), strings.Join(columns, ", "), strings.Join(params, ", "))
 }

@@ -47,9 +47,7 @@ func (a *Appender) AppendAll(ctx context.Context, tx PgxCopyTx, drafts []Draft) 
 			}
 		}
 
-		if filled[0] == idField {
-			row[0] = ids[next]
-		}
+		row[0] = ids[next]
 		next++
 		return row, nil
 	})
@@ -147,7 +145,11 @@ func (a *Appender) rows(ctx context.Context, drafts []Draft) ([]fields, []EventI
 // table may lack the others. The names end with the status columns.
 func (a *Appender) usedColumns(rows []fields) (names []string, indexes []int) {
 	for field, name := range a.names() {
-		if field == payloadField || slices.ContainsFunc(rows, func(row fields) bool { return row[field] != nil }) {
+		used := field <= payloadField
+		for i := 0; !used && i < len(rows); i++ {
+			used = rows[i][field] != nil
+		}
+		if used {
 			names = append(names, name)
 			indexes = append(indexes, field)
 		}

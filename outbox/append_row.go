@@ -8,17 +8,18 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// fields holds a draft's column values in the order of Appender.names. A statement omits those
-// that are nil, except for the payload.
+// fields holds a draft's column values in the order of Appender.names. The values after the payload
+// are optional and nil if unset.
 type fields [8]any
 
 const (
-	idField      = 0
 	payloadField = 4
 	headersField = 5
 	keyField     = 6
@@ -32,29 +33,38 @@ func (a *Appender) names() [len(fields{})]string {
 // fieldNames has the names in Columns of the values of fields.
 var fieldNames = [len(fields{})]string{"EventID", "AggregateType", "AggregateID", "EventType", "Payload", "Headers", "PartitionKey", "Topic"}
 
-// noColumn is the mapping of a value for which the table has no column.
-const noColumn = "-"
+// isColumn reports whether a mapping is a whole column, and neither "-" nor a field of a JSON column.
+func isColumn(mapping string) bool { return mapping != "-" && !strings.Contains(mapping, ".") }
 
-// tableRow is row for an INSERT. It omits the required values that the table does not store, and refuses the others.
+// checkRequiredColumns rejects the mappings that the relay can read, but with which every INSERT would fail.
+func (a *Appender) checkRequiredColumns() error {
+	names := a.names()
+	for i, name := range names[:payloadField+1] {
+		if !isColumn(name) {
+			return fmt.Errorf("the field Columns.%s is %q, but an Appender needs a column for that value: add one to the table, "+
+				"or write the rows with your own INSERT; if you only call Emit, leave Columns empty", fieldNames[i], name)
+		}
+		if first := slices.Index(names[:], name); first < i {
+			return fmt.Errorf("the fields Columns.%s and Columns.%s are both %q, but an Appender needs a column for each", fieldNames[first], fieldNames[i], name)
+		}
+	}
+	return nil
+}
+
+// tableRow is row for an INSERT, which also needs a column for each optional value that is set.
 func (a *Appender) tableRow(d Draft, trace map[string]string) (fields, EventID, error) {
 	row, id, err := a.row(d, trace)
 	if err != nil {
 		return row, id, err
 	}
 
-	for i, name := range a.names() {
-		switch {
-		case name != noColumn || row[i] == nil:
-		case i >= payloadField || (i == idField && d.ID != EventID{}):
-			return row, id, fmt.Errorf("the event has a value for Columns.%s, but %q is not a column", fieldNames[i], name)
-		default:
-			row[i] = nil
+	names := a.names()
+	for i := payloadField + 1; i < len(row); i++ {
+		if row[i] != nil && !isColumn(names[i]) {
+			return row, id, fmt.Errorf("the event has a value for Columns.%s, but %q is not a column", fieldNames[i], names[i])
 		}
 	}
 
-	if row[idField] == nil {
-		return row, EventID{}, nil
-	}
 	return row, id, nil
 }
 

@@ -1,17 +1,13 @@
 package outbox
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"math"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/jackc/pgx/v5/pgconn"
 )
 
 func TestInsert(t *testing.T) {
@@ -143,50 +139,18 @@ func TestNewEventID(t *testing.T) {
 	}
 }
 
-// recorder keeps the last statement.
-type recorder struct {
-	query string
-	args  []any
-}
-
-func (r *recorder) Exec(_ context.Context, query string, args ...any) (pgconn.CommandTag, error) {
-	r.query = query
-	r.args = args
-	return pgconn.CommandTag{}, nil
-}
-
-func TestEmitIgnoresTheMappings(t *testing.T) {
-	for _, columns := range []Columns{{EventID: "-"}, {AggregateID: "payload.id"}, {Payload: "data.body"}, {AggregateType: "type", EventType: "type"}} {
-		a, err := NewAppender(Config{Columns: columns})
-		if err != nil {
-			t.Fatalf("%+v: %v", columns, err)
+func TestNewAppenderRejectsMappingsThatItCannotWrite(t *testing.T) {
+	for columns, want := range map[Columns]string{
+		{EventID: "-"}:                             `Columns.EventID is "-"`,
+		{AggregateType: "-"}:                       `Columns.AggregateType is "-"`,
+		{AggregateID: "payload.id"}:                `Columns.AggregateID is "payload.id"`,
+		{EventType: "-"}:                           `Columns.EventType is "-"`,
+		{Payload: "data.body"}:                     `Columns.Payload is "data.body"`,
+		{AggregateType: "type", EventType: "type"}: `Columns.AggregateType and Columns.EventType are both "type"`,
+	} {
+		if _, err := NewAppender(Config{Columns: columns}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("error %v, want %s", err, want)
 		}
-
-		var tx recorder
-		id, err := a.Emit(t.Context(), &tx, Draft{AggregateType: "Order", AggregateID: "42", EventType: "OrderCreated"})
-		if err != nil || tx.args[0] != id.String() || tx.args[2] != "42" {
-			t.Errorf("%+v: emitted %v, with error %v", columns, tx.args, err)
-		}
-	}
-}
-
-func TestRequiredValueWithoutAColumn(t *testing.T) {
-	a, err := NewAppender(Config{Columns: Columns{EventID: "-", EventType: "-"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	var tx recorder
-	d := Draft{AggregateType: "Order", AggregateID: "42", EventType: "OrderCreated", Topic: "orders"}
-	id, err := a.Append(t.Context(), &tx, d)
-	const want = `INSERT INTO "public"."outbox" ("aggregate_type", "aggregate_id", "payload", "topic") VALUES ($1, $2, $3, $4)`
-	if err != nil || id != (EventID{}) || tx.query != want || !slices.Equal(tx.args, []any{"Order", "42", nil, "orders"}) {
-		t.Errorf("ran %s with %v, and returned %v, %v", tx.query, tx.args, id, err)
-	}
-
-	d.ID = EventID{1}
-	if _, err := a.Append(t.Context(), nil, d); err == nil || !strings.Contains(err.Error(), "Columns.EventID") {
-		t.Errorf("with an id that cannot be stored: %v", err)
 	}
 }
 

@@ -234,29 +234,3 @@ func TestAppendedRowsArePending(t *testing.T) {
 		t.Errorf("%s rows are pending, want 6; errors: %v", got, errs)
 	}
 }
-
-func TestTableWithoutAnEventID(t *testing.T) {
-	db := harness.Postgres(t).Database(t)
-	db.Exec(t, table+"; ALTER TABLE outbox DROP event_id")
-	conn := db.Connect(t)
-	pool, err := sql.Open("pgx", db.URL())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer pool.Close()
-
-	events, err := outbox.NewAppender(outbox.Config{Columns: outbox.Columns{EventID: "-"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	d := outbox.Draft{AggregateType: "a", AggregateID: "1", EventType: "e", Topic: "t"}
-	var errs [4]error
-	_, errs[0] = events.Append(t.Context(), conn, d)
-	_, errs[1] = events.AppendSQL(t.Context(), pool, d)
-	_, errs[2] = events.AppendAll(t.Context(), conn, []outbox.Draft{d, d})
-	_, errs[3] = events.AppendAllSQL(t.Context(), pool, []outbox.Draft{d, d})
-	if got := db.Text(t, `SELECT count(*) FROM outbox WHERE (aggregate_type, aggregate_id, event_type, topic) = ('a', '1', 'e', 't')`); got != "6" {
-		t.Errorf("%s rows were written, want 6; errors: %v", got, errs)
-	}
-}
