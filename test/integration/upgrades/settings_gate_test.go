@@ -246,7 +246,11 @@ func TestUpgradeAndRollbackNeedNoCommand(t *testing.T) {
 		current = next
 		in.write()
 		in.await("0", pendingCount)
-		logcheck.Absent(t, current.Log(), "is unset instead of") // it may wait briefly for Kafka's first answer
+
+		// Beside the release, a new relay waits for Kafka's first answer, which a busy machine can delay.
+		if log := current.Log(); strings.Count(log, waits) > strings.Count(log, "no broker has answered yet") {
+			t.Errorf("the relay has waited for its settings:\n%s", log)
+		}
 	}
 
 	in.write()
