@@ -19,8 +19,8 @@ import (
 )
 
 // Some ORMs insert a row and fill it in before the commit, but the stream has only the insert. With RELAY_MODE=auto, the
-// process therefore compares the first event of each type with its row. If the inserting transaction has changed that row,
-// or a later sample (updateCheck), it reads every event of the type from the table.
+// process therefore compares the first event of each type with its row. If they differ, or a later sample does (updateCheck),
+// it reads every event of that type from the table.
 
 const (
 	// maxTypes bounds the memory and the queries if a writer puts an id into the type.
@@ -29,9 +29,6 @@ const (
 	// visibilityWait is how long the first event of a type waits for its transaction to become visible. A commit
 	// that waits for a synchronous standby can take any time, and must not stop a stream that needs no table.
 	visibilityWait = 2 * time.Second
-
-	// freshAge is the age up to which a row is unlikely to have been edited since its commit.
-	freshAge = time.Second
 
 	// How long the lookup connection stays open after a comparison, and after reading an event of an updated type.
 	comparedIdle = 500 * time.Millisecond
@@ -55,7 +52,6 @@ type typeState uint8
 
 const (
 	unknownType  typeState = iota
-	doubtfulType           // a later transaction may have changed its row, so only a fresh event can decide
 	completeType           // an event has matched its row, or had none
 	updatedType            // its events are read from the table
 )
@@ -83,7 +79,7 @@ func (s *session) useCommitted(r *streamedRow) error {
 	}
 
 	updated := state == updatedType
-	if (state == doubtfulType && !s.isFresh()) || (!updated && time.Now().Before(types.pausedUntil)) {
+	if !updated && time.Now().Before(types.pausedUntil) {
 		return nil
 	}
 	if s.decoder.Outdated() || s.decoder.RelationID() != s.info.TableOID || !r.id.IsComplete() {
@@ -95,26 +91,19 @@ func (s *session) useCommitted(r *streamedRow) error {
 		return err
 	}
 
-	fresh := s.isFresh() // after the query, which can be slow
 	differs := stored.event != nil && !stored.equals(r)
 	switch {
-	case differs && stored.isCommitted(updated, fresh):
+	case !differs && !updated:
+		types.states[kind] = completeType
+	case differs && stored.mayBeCommitted(updated):
 		r.event = stored.event
 		r.fault = stored.fault
 		s.window.KeepOrder(r.event)
-		s.rereadType(kind, r.id.ID())
-	case updated:
-	case differs && !fresh:
-		types.states[kind] = doubtfulType
-	default:
-		types.states[kind] = completeType
+		if stored.sameXID || stored.laterCommand { // otherwise the next event of the type decides
+			s.rereadType(kind, r.id.ID())
+		}
 	}
 	return nil
-}
-
-// isFresh reports whether the current transaction has committed moments ago.
-func (s *session) isFresh() bool {
-	return s.live() && s.source.lifecycle.Clock().Since(s.txn.begin.CommitTime) < freshAge
 }
 
 func (s *session) rereadType(kind eventType, row string) {
@@ -128,8 +117,8 @@ func (s *session) rereadType(kind eventType, row string) {
 	}
 }
 
-// awaitCommitted reads the row once the transaction is visible. Unless the row is required, that wait is limited, and
-// the stream continues if the table is locked or the server refuses the query or its connection.
+// awaitCommitted reads the row once the table is not locked and the transaction is visible. Unless the row is required, the
+// second wait is limited, and the stream continues if the server refuses the query or its connection.
 func (s *session) awaitCommitted(row checkpoint.Row, required bool) (storedRow, error) {
 	types := &s.source.types
 	began := time.Now()
@@ -142,6 +131,7 @@ func (s *session) awaitCommitted(row checkpoint.Row, required bool) (storedRow, 
 	for delay := retryMin; ; delay = min(2*delay, retryMax) {
 		stored, err := s.lookup.readCommitted(row, s.txn.begin.XID)
 		switch {
+		case postgres.IsLockTimeout(err):
 		case !required && isRefusal(err):
 			if types.pausedUntil.IsZero() {
 				s.log.Info("cannot compare events with their rows: publishing the inserted values", "error", err)
@@ -149,7 +139,6 @@ func (s *session) awaitCommitted(row checkpoint.Row, required bool) (storedRow, 
 			types.pausedUntil = time.Now().Add(refusedPauseFactor * max(time.Since(began), time.Second))
 			s.lookup.close()
 			return storedRow{unknown: true}, s.resumeReading()
-		case postgres.IsLockTimeout(err):
 		case err != nil:
 			return stored, fmt.Errorf("compare row %s with the table: %w", row.ID(), err)
 		case !stored.unknown, !required && (types.invisible || time.Since(began) >= visibilityWait):
@@ -175,17 +164,15 @@ type storedRow struct {
 	large        bool // its payload was not read
 	sameXID      bool // that transaction has written this version, outside a savepoint
 	laterCommand bool // the transaction that has written this version had written before
+	commandLost  bool // that is unknown, because an update that was rolled back, such as the dry run, resets cmin
 }
 
-// isCommitted reports whether to take this version for the one that the inserting transaction has left.
-//
-// A savepoint has its own transaction id, which SQL cannot tell from that of a later transaction. Such a version
-// therefore counts only if the type is known to be updated, or if the commit was moments ago. It must also be
-// pending and have a payload, because a job may erase published rows.
-func (v storedRow) isCommitted(typeIsUpdated, fresh bool) bool {
+// mayBeCommitted reports whether the inserting transaction may have left this version. A savepoint has its own transaction
+// id, so SQL can tell it from a later transaction only if the update was that one's first write. In doubt, a pending row is
+// what a poll would publish. Any other may have been erased after publishing.
+func (v storedRow) mayBeCommitted(typeIsUpdated bool) bool {
 	erased := !v.large && slices.Contains([]string{"", "{}", "null"}, string(v.event.Payload))
-	mayBeSavepoint := typeIsUpdated || (fresh && v.laterCommand)
-	return v.sameXID || (mayBeSavepoint && v.pending && !erased)
+	return v.sameXID || (v.pending && !erased && (typeIsUpdated || v.laterCommand || v.commandLost))
 }
 
 func (v storedRow) equals(r *streamedRow) bool {
@@ -238,6 +225,7 @@ func (l *lookup) readCommitted(row checkpoint.Row, xid uint32) (stored storedRow
 	stored.large = string(values[largeColumn]) == "t"
 	stored.sameXID = string(values[xminColumn]) == strconv.FormatUint(uint64(xid), 10)
 	stored.laterCommand = string(values[cminColumn]) != "0"
+	stored.commandLost = string(values[xmaxColumn]) != "0"
 	stored.event, stored.fault, err = l.decode(values)
 	return stored, err
 }

@@ -230,7 +230,7 @@ func (s *session) publish(r *streamedRow) (err error) {
 // observe takes the samples behind the latency metric and the warnings about updated and deleted rows.
 func (s *session) observe(ev *outbox.Event, token uint64) {
 	if !s.decoder.Outdated() {
-		s.updates.sample(ev, s.txn.begin.XID)
+		s.updates.sample(ev)
 	}
 	if s.firstLive.Load() == 0 && s.live() {
 		s.firstLive.Store(token)

@@ -57,7 +57,7 @@ func (s *Server) relay() {
 	})
 
 	s.Handle(Statement{ // the fake's application never updates rows
-		Match: Tagged("version"), Params: []uint32{int8}, Columns: []Column{{"id", int8}, {"sha256", text}, {"xmin", pgtype.XIDOID}},
+		Match: Tagged("version"), Params: []uint32{int8}, Columns: []Column{{"id", int8}, {"sha256", text}, {"later", pgtype.BoolOID}},
 		Run: func(*Call) ([][]any, error) { return nil, nil },
 	})
 

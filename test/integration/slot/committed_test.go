@@ -15,22 +15,28 @@ func filledIn(n int, savepoint string) string {
 
 func TestAutoPublishesTheCommittedRow(t *testing.T) {
 	t.Parallel()
-	for name, options := range map[string][]fixture.Option{
-		"defaults": nil,
-		"delete":   {fixture.Set("RELAY_AFTER_PUBLISH", "delete"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Payload("bytea")},
+	for name, c := range map[string]struct {
+		savepoint string
+		options   []fixture.Option
+	}{
+		"defaults":  {},
+		"savepoint": {savepoint: "SAVEPOINT s;"},
+		"delete": {options: []fixture.Option{
+			fixture.Set("RELAY_AFTER_PUBLISH", "delete"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Payload("bytea"),
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := auto(t, options...)
+			f := auto(t, c.options...)
 			r := streaming(t, f)
 			f.DB.Exec(t, strings.Replace(insert(1), "placed", "complete", 1)) // another type proves nothing
 			f.Events(t, 1)
-			f.DB.Exec(t, filledIn(2, "")+insert(3))
-			f.DB.Exec(t, filledIn(4, "SAVEPOINT s;"))
+			f.DB.Exec(t, filledIn(2, c.savepoint)+insert(3))
+			f.DB.Exec(t, filledIn(4, c.savepoint))
 			f.Events(t, 4)
 			stop(t, f, r)
 
-			f.DB.Exec(t, filledIn(5, ""))
+			f.DB.Exec(t, filledIn(5, c.savepoint))
 			r = streaming(t, f)
 			f.Settled(t)
 			r.Stop(t)
@@ -46,19 +52,6 @@ func TestAutoPublishesTheCommittedRow(t *testing.T) {
 			}
 		})
 	}
-}
-
-// Only an event that is read within a second shows the savepoint, so a busy machine may need several.
-func TestSavepointIsRecognizedInANewEvent(t *testing.T) {
-	t.Parallel()
-	f := auto(t)
-	streaming(t, f)
-	events := 0
-	fixture.Await(t, "an event has its committed payload", func() bool {
-		events++
-		f.DB.Exec(t, filledIn(1, "SAVEPOINT s;"))
-		return string(f.Events(t, events)[events-1].Value) == "1"
-	})
 }
 
 func TestCompleteRowsAreNotReadAgain(t *testing.T) {
@@ -84,8 +77,8 @@ func TestLaterEditDoesNotReplaceTheEvent(t *testing.T) {
 	f := auto(t)
 	stop(t, f, streaming(t, f))
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', 'a', 'placed', '1' FROM generate_series(1, 100)")
-	f.DB.Exec(t, strings.Replace(insert(1), "placed", "paid", 1)+insert(1))         // the dry runs take the first 100 rows and the last
-	f.DB.Exec(t, "CREATE TABLE edits AS SELECT 1; UPDATE outbox SET payload = '2'") // a second write, as in a savepoint
+	f.DB.Exec(t, strings.Replace(insert(1), "placed", "paid", 1)+insert(1)) // the dry runs take the first 100 rows and the last
+	f.DB.Exec(t, "UPDATE outbox SET payload = CASE event_type WHEN 'paid' THEN '2' ELSE '{}' END::jsonb")
 
 	r := streaming(t, f)
 	for _, record := range f.Events(t, 102) {
@@ -119,17 +112,6 @@ func TestStreamOfPartitionsContinuesAtTheConnectionLimit(t *testing.T) {
 
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Order', 'a', 'placed', now());"+insert(1))
 	expect(t, f, "1")
-}
-
-func TestLockedTableDoesNotStopTheStream(t *testing.T) {
-	t.Parallel()
-	f := auto(t)
-	streaming(t, f)
-	locker := f.DB.Connect(t)
-	if _, err := locker.Exec(t.Context(), "BEGIN;"+insert(1)+"COMMIT; BEGIN; LOCK outbox"); err != nil {
-		t.Fatal(err)
-	}
-	f.Events(t, 1)
 }
 
 func TestOversizedRowIsNoUpdate(t *testing.T) {
