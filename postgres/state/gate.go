@@ -237,14 +237,14 @@ func hasOwnTopics(last, own Settings) bool {
 }
 
 // otherCluster reports another cluster id, unless the same address now leads to another cluster. Releases up to 6a666abb store
-// no address, so only their running leader shows that a relay has the wrong one.
+// no address, so brokers that have not answered count as theirs. Otherwise an upgrade during an outage would have no disk guard.
 func otherCluster(last, own Settings, f Facts, superseded bool) Differences {
 	stored := last.Routing.Cluster
 	if stored == "" || f.Cluster == stored {
 		return nil
 	}
 
-	sameAddress := last.Origin.Brokers == "" || own.Origin.sharesBroker(last.Origin)
+	sameAddress := (last.Origin.Brokers == "" && f.Cluster == "") || own.Origin.sharesBroker(last.Origin)
 	replaced := f.Seen.Cluster == stored || sameAddress && f.Seen.Led != stored
 	if replaced && !superseded {
 		return nil

@@ -113,10 +113,10 @@ func TestGate(t *testing.T) {
 
 		"upgrade":                   {leader: debezium + "ROUTER_TOPIC=a", own: clone + debezium + "ROUTER_TOPIC=a", release: true},
 		"upgrade with lost values":  {leader: "OUTBOX_PENDING=status=NEW ROUTER_TOPIC=a", release: true, want: "OUTBOX_PENDING ROUTER_TOPIC"},
-		"stray beside the release":  {own: green, release: true, led: true, want: "KAFKA_BROKERS"},
+		"stray beside the release":  {own: green, release: true, want: "KAFKA_BROKERS"},
 		"silent stray beside it":    {own: green + "cluster=-", release: true, led: true, want: "KAFKA_BROKERS"},
 		"upgrade without Kafka":     {own: "cluster=-", release: true},
-		"upgrade with a new Kafka":  {own: "cluster=new", release: true},
+		"upgrade with a new Kafka":  {own: "cluster=new", release: true, want: "KAFKA_BROKERS"},
 		"restore with a lost topic": {leader: "ROUTER_TOPIC=a", release: true, moved: true, want: "ROUTER_TOPIC"},
 		"clone without the topic":   {leader: "ROUTER_TOPIC=a", own: clone + "ROUTER_SERVICE=staging", release: true, moved: true},
 		"clone of the release":      {own: clone + "ROUTER_SERVICE=staging", release: true, moved: true},

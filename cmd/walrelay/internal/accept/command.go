@@ -64,7 +64,7 @@ A topic that one of its newest rows names is not its own, so exclude it with ROU
 Ports are ignored, so the relay cannot always tell environments with equal host names apart. Nor can it
 tell a stray relay with its own ROUTER_TOPIC from a deliberate change. A new process with another database
 host takes the original for a copy if PostgreSQL has restarted since the last leader ran. If that leader
-was release 6a666abb, another cluster is noticed only while it runs.`,
+was release 6a666abb and has stopped, brokers that do not answer count as its cluster.`,
 		Example: `  walrelay accept
   kubectl exec -it WAITING-POD -- walrelay accept`,
 		Args: cli.NoArgs,
