@@ -1,8 +1,11 @@
 package upgrades
 
 import (
-	"strings"
+	"fmt"
+	"slices"
 	"testing"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
@@ -55,6 +58,7 @@ func testUnderLoad(t *testing.T, released program) {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
 			f := newTable(t, released, s.mode, s.delivery, fixture.Set("RELAY_AFTER_PUBLISH", s.after))
+			w := f.Writer(t)
 			r := succession{f: f}
 			r.begin(t, released).Ready(t)
 			load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 5, Mixed: true})
@@ -76,18 +80,29 @@ func testUnderLoad(t *testing.T, released program) {
 						} else {
 							r.runs.Stop(t)
 						}
-						successor := r.begin(t, next).Ready(t)
+						r.begin(t, next).Ready(t)
 
-						// A standby is ready too, and the predecessor's last records can satisfy More.
-						fixture.Await(t, "the successor leads", func() bool {
-							log := successor.Log()
-							return strings.Contains(log, `"msg":"streaming"`) || strings.Contains(log, `"msg":"polling"`)
-						})
+						// A standby is ready too, and the predecessor's last records can satisfy More. Only a new event
+						// shows that the successor has repeated what a killed relay had not recorded.
+						key := fmt.Sprint("relay-", len(r.all))
+						commit(t, w, key)
+						awaitKey(t, f, key)
 						f.More(t, 100)
 					}
 				}
 			}
-			r.end(t, load.Stop())
+			r.end(t, append(load.Stop(), w.Committed()...))
 		})
+	}
+}
+
+// awaitKey waits for a record with the key.
+func awaitKey(t *testing.T, f *fixture.Fixture, key string) {
+	t.Helper()
+	_, err := f.Consumer(t).Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool {
+		return slices.ContainsFunc(all, func(r *kgo.Record) bool { return string(r.Key) == key })
+	})
+	if err != nil {
+		t.Fatalf("no record has the key %s: %v", key, err)
 	}
 }
