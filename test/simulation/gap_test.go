@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"fmt"
+	"regexp"
 	"testing"
 	"time"
 
@@ -94,12 +95,27 @@ func TestStopWhileAGapIsClosed(t *testing.T) { // seed 1609866668
 	setup := withStateTable(relay.WAL)
 	setup.After = checkpoint.Keep
 	setup.Delay = delay
-	for stop := 30 * s; stop < 33*s; stop += 2 * delay { // each round trip of the next start
-		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
-			{At: 10 * s, Do: Unpublish{For: 20 * s}}, {
-				At: 29 * s,
-				Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true},
-			}, {At: stop, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
+	stopAt := func(stop time.Duration) Result {
+		return mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
+			{At: 10 * s, Do: Unpublish{For: 20 * s}},
+			{At: 29 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+			{At: stop, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
 		}})
+	}
+
+	// The time depends on the number of round trips in a start, so an undisturbed run finds it.
+	log := stopAt(time.Minute).Log
+	found := regexp.MustCompile(`t=(\S+) level=ERROR msg="WAL gap closed`).FindStringSubmatch(log)
+	if found == nil {
+		t.Fatalf("the gap was not closed:\n%s", log)
+	}
+
+	closed, err := time.ParseDuration(found[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for stop := closed - 10*delay; stop < closed+10*delay; stop += delay {
+		stopAt(stop)
 	}
 }
