@@ -9,8 +9,8 @@ import (
 
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/deadletter/writesql"
 	"walrelay/postgres/searchpath"
-	"walrelay/postgres/settle"
 )
 
 // convertEnumsBlock returns the statement that converts the enum columns of an empty dead-letter table to text. It reads
@@ -43,7 +43,7 @@ begin
   end if;
 exception when others then
   raise warning 'the dead-letter table keeps its enum types: %%', sqlerrm using hint = 'Run as its owner: ' || conversion || ';';
-end;`, deadletter.EnumConversionSQL(name, o.Columns), name.SQL(), relaxLockTimeout, postgres.Literal(name.SQL()), settle.ReasonColumn))
+end;`, deadletter.EnumConversionSQL(name, o.Columns), name.SQL(), relaxLockTimeout, postgres.Literal(name.SQL()), writesql.ReasonColumn))
 }
 
 // needsEnumConversion reports whether the dead-letter table has enum columns, or will copy some from the outbox.

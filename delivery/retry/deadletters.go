@@ -14,6 +14,7 @@ import (
 	"walrelay/delivery/batch"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/deadletter/writesql"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
@@ -43,7 +44,7 @@ func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info t
 
 	table.Writes.IncludeMarked = rt.Shared.Guarantee.SettlesInOrder() && !rt.Shared.HasState()
 	if rt.Shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
-		table.Writes.Open += " and " + settle.Synchronous
+		table.Writes.Open += " and " + writesql.Synchronous
 	}
 
 	// The buffer is enabled early, so that a rejected retry does not halt the relay.

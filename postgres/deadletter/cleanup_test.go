@@ -8,7 +8,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
-	"walrelay/postgres/settle"
+	"walrelay/postgres/deadletter/writesql"
 )
 
 // inPartitions gives the first two rows the same ctid.
@@ -95,7 +95,7 @@ func TestPurge(t *testing.T) {
 	})
 
 	t.Run("whole table", func(t *testing.T) {
-		drop := postgres.DoBlock(settle.DropResolved("public.outbox_dead_letter"))
+		drop := postgres.DoBlock(writesql.DropResolved("public.outbox_dead_letter"))
 		for _, deadLetter := range []string{behind, done} {
 			r.fill(t, 1, example{deadLetter: deadLetter})
 			if _, err := r.Conn.Exec(ctx, drop); (err == nil) != (deadLetter == done) {

@@ -39,7 +39,7 @@ func (st Store) Erase(ctx context.Context, conn *pgx.Conn, info table.Info, keep
 		return fmt.Errorf("expired dead letters cannot be erased: %s", why)
 	}
 
-	find, erase, err := st.eraseSQL(&schema)
+	find, erase, err := st.eraseSQL(&schema, info)
 	if err != nil {
 		return err
 	}
@@ -74,8 +74,8 @@ func (st Store) Erase(ctx context.Context, conn *pgx.Conn, info table.Info, keep
 
 // eraseSQL returns the statements that find and that clear a batch of a Range. $3 is the retention. They are separate,
 // so that a role needs UPDATE only if there is something to clear.
-func (st Store) eraseSQL(schema *Schema) (find, erase string, err error) {
-	same, err := schema.sameRow("d")
+func (st Store) eraseSQL(schema *Schema, info table.Info) (find, erase string, err error) {
+	same, err := st.sameRow(schema, info)
 	if err != nil {
 		return "", "", err
 	}

@@ -33,7 +33,7 @@ func (st Store) Find(ctx context.Context, conn *pgx.Conn, info table.Info, event
 	if err != nil {
 		return r, err
 	}
-	if why != "" {
+	if admin.schema.Columns == nil {
 		return r, &postgres.FatalError{Reason: why}
 	}
 

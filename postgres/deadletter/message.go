@@ -17,7 +17,7 @@ import (
 
 	"walrelay/decoder"
 	"walrelay/postgres"
-	"walrelay/postgres/settle"
+	"walrelay/postgres/deadletter/writesql"
 )
 
 // The values of a logical message are stored in the dead letter's columns, like those of a row. But
@@ -107,7 +107,7 @@ func (v verbatimValue) textFor(oid uint32, encoding string) (text string, ok boo
 	if oid == pgtype.ByteaOID {
 		return `\x` + hex.EncodeToString([]byte(v.data)), true
 	}
-	return v.data, !v.bytea || utf8.ValidString(v.data) && settle.Storable(v.data, encoding) == v.data
+	return v.data, !v.bytea || utf8.ValidString(v.data) && writesql.Storable(v.data, encoding) == v.data
 }
 
 // readVerbatim fills row.verbatim, and removes the fields of decoder.ByteaMarker.

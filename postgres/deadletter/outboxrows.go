@@ -52,7 +52,7 @@ func (st Store) RetriedRows(ctx context.Context, conn *pgx.Conn, info table.Info
 	if err != nil {
 		return r, err
 	}
-	if why != "" {
+	if schema.Columns == nil {
 		return r, &postgres.FatalError{Reason: why}
 	}
 
@@ -67,7 +67,7 @@ func (st Store) RetriedRows(ctx context.Context, conn *pgx.Conn, info table.Info
 		list = append(list, fmt.Sprintf("%s as walrelay_%d", schema.valueSQL("d", c.Name), i))
 	}
 
-	same, err := schema.sameRow("d")
+	same, err := st.sameRow(&schema, info)
 	if err != nil {
 		return r, err
 	}
@@ -102,7 +102,7 @@ func (st Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, info table.I
 		return "", err
 	}
 
-	same, err := table.sameRow("d")
+	same, err := st.sameRow(&table, info)
 	if err != nil {
 		return "", err
 	}
@@ -120,7 +120,7 @@ type OutboxRow struct {
 // OutboxRow returns the outbox row of a dead letter, or nil if it was deleted, the event is a logical
 // message, or the outbox is unreadable.
 func (a *Admin) OutboxRow(ctx context.Context, deadLetter int64) (*OutboxRow, error) {
-	same, err := a.schema.sameRow("d")
+	same, err := For(&a.outbox).sameRow(&a.schema, a.info)
 	if err != nil {
 		return nil, err
 	}
@@ -149,18 +149,22 @@ func (a *Admin) OutboxRow(ctx context.Context, deadLetter int64) (*OutboxRow, er
 	return row, nil
 }
 
-// sameRow returns the SQL condition that the dead letter with an alias belongs to outbox row t.
-func (s *Schema) sameRow(alias string) (string, error) {
-	keys := s.info.Model.Keys
+// sameRow returns the SQL condition that dead letter d belongs to outbox row t.
+func (st Store) sameRow(table *Schema, info table.Info) (string, error) {
+	return st.sameRowAs(table, info, "d")
+}
+
+// sameRowAs is sameRow for a dead letter with another alias.
+func (st Store) sameRowAs(table *Schema, info table.Info, alias string) (string, error) {
 	var equal []string
-	for _, key := range slices.Compact([]settle.Key{keys.ID, keys.SecondaryKey}) {
-		if column, paired := s.pairs[key.Name]; paired {
+	for _, key := range slices.Compact([]settle.Key{info.Model.Keys.ID, info.Model.Keys.SecondaryKey}) {
+		if column, paired := table.pairs[key.Name]; paired {
 			equal = append(equal, key.Operators.Equal(alias+"."+postgres.Ident(column.Name), "t."+postgres.Ident(key.Name)))
 		}
 	}
 
 	if len(equal) == 0 {
-		return "", fmt.Errorf("table %s has no column %q: check OUTBOX_COLUMN_ID", s.store.outbox.Table.DeadLetters(), keys.ID.Name)
+		return "", fmt.Errorf("table %s has no column %q: check OUTBOX_COLUMN_ID", st.outbox.Table.DeadLetters(), info.Model.Keys.ID.Name)
 	}
-	return strings.Join(equal, " and ") + s.andCurrentGeneration(alias, s.info), nil
+	return strings.Join(equal, " and ") + table.andCurrentGeneration(alias, info), nil
 }

@@ -33,7 +33,7 @@ func (a *Admin) Retryable(ctx context.Context, s Selection, p state.Pause) (bool
 	for chunk := range s.chunks {
 		rows, err := a.countOpen(ctx, chunk, a.freeSQL(), p)
 		if err != nil {
-			return false, err
+			return rows > 0, err
 		}
 		if rows > 0 {
 			return true, nil

@@ -10,6 +10,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/deadletter/writesql"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
 )
@@ -129,7 +130,7 @@ func (st Store) NewSettler(conn *pgx.Conn, info table.Info, schema Schema) *sett
 // would redeliver the newer events of its key.
 func (st Store) publishedSQL() string {
 	if st.outbox.AfterPublish == checkpoint.Keep {
-		return "letter_done_at = CASE WHEN " + settle.Synchronous + " THEN now() END"
+		return "letter_done_at = CASE WHEN " + writesql.Synchronous + " THEN now() END"
 	}
 	return "letter_done_at = now()"
 }
@@ -150,7 +151,7 @@ func (st Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schem
 		ids = append(ids, id)
 		events = append(events, event)
 		for k, v := range [4]string{string(f.Cause.Reason), f.Cause.Topic, f.Cause.Code, f.Cause.Err} {
-			text[k] = append(text[k], settle.Storable(v, conn.PgConn().ParameterStatus("server_encoding")))
+			text[k] = append(text[k], writesql.Storable(v, conn.PgConn().ParameterStatus("server_encoding")))
 		}
 	}
 

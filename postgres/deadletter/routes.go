@@ -14,7 +14,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/postgres"
-	"walrelay/postgres/settle"
+	"walrelay/postgres/deadletter/writesql"
 	"walrelay/postgres/table"
 )
 
@@ -59,7 +59,7 @@ func (s *Schema) keyFormat(encoding string) (f KeyFormat) {
 	for _, setting := range []string{s.names.PartitionKey, s.names.AggregateID} {
 		if at, path := decoder.Locate(s.Columns, setting); at >= 0 {
 			f.padded = f.padded || s.Columns[at].TypeOID == pgtype.BPCharOID
-			f.ascii = f.ascii || (path != nil || s.Columns[at].TypeOID == pgtype.ByteaOID) && !settle.AcceptsUnicode(encoding)
+			f.ascii = f.ascii || (path != nil || s.Columns[at].TypeOID == pgtype.ByteaOID) && !writesql.AcceptsUnicode(encoding)
 		}
 	}
 	return f

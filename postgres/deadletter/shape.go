@@ -3,7 +3,7 @@ package deadletter
 import (
 	"walrelay/decoder"
 	"walrelay/postgres/catalog"
-	"walrelay/postgres/settle"
+	"walrelay/postgres/deadletter/writesql"
 )
 
 // Shape returns the properties that the dead-letter table must keep.
@@ -17,6 +17,6 @@ func (st Store) Shape() catalog.Shape {
 	return catalog.Shape{
 		Table: st.outbox.Table.DeadLetters().SQL(), Key: []string{"letter"}, Identity: true, Unique: unique, Prefix: "letter_",
 		Defaults: map[string]string{"letter_attempts": "1", "letter_held_at": "now()", "letter_tried_at": "now()"},
-		Marker:   settle.ReasonColumn,
+		Marker:   writesql.ReasonColumn,
 	}
 }

@@ -96,15 +96,17 @@ func (st Store) Survey(ctx context.Context, conn *pgx.Conn, schema Schema, alive
 	sql := fmt.Sprintf("/* walrelay:survey */ SELECT ARRAY[%s] FROM %s e WHERE %s%s", strings.Join(counts, ", "), name.SQL(), inRangeSQL, st.andInShard())
 
 	s := Survey{alive: alive}
-	err = s.Each(ctx, ranges, func(r Range) error {
+	for _, r := range ranges {
+		if err := alive(ctx); err != nil {
+			return Survey{}, err
+		}
 		counted := countedRange{Range: r}
 		if err := postgres.Query(ctx, conn, sql, r.First, r.Last).Scan(&counted.rows); err != nil {
-			return fmt.Errorf("count the rows of %s: %w", name, err)
+			return Survey{}, fmt.Errorf("count the rows of %s: %w", name, err)
 		}
 		s.ranges = append(s.ranges, counted)
-		return nil
-	})
-	return s, err
+	}
+	return s, nil
 }
 
 // Count returns the number of dead letters of a kind.

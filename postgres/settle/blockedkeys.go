@@ -14,7 +14,7 @@ import (
 // Keys can be long and numerous, so only digests are stored. The zero value is an empty set. It is
 // not safe for concurrent use.
 type BlockedKeys struct {
-	first  positionTable              // position of each key's oldest dead letter
+	first  *positionTable             // position of each key's oldest dead letter
 	topics map[string]outbox.Position // position of each topic's oldest dead letter with an unknown key
 	text   []byte                     // scratch buffer for digest
 }
@@ -23,6 +23,9 @@ type BlockedKeys struct {
 func (b *BlockedKeys) Block(topic string, key []byte, at outbox.Position) {
 	if key == nil || b.blocksAll(topic, at) {
 		return
+	}
+	if b.first == nil {
+		b.first = new(positionTable)
 	}
 	b.first.lower(b.digest(topic, key), at)
 }
@@ -69,7 +72,7 @@ func follows(row, deadLetter outbox.Position) bool {
 }
 
 // Len returns the number of blocked (topic, key) pairs. A topic with all keys blocked counts as one.
-func (b *BlockedKeys) Len() int { return b.first.entries + len(b.topics) }
+func (b *BlockedKeys) Len() int { return b.first.len() + len(b.topics) }
 
 func (b *BlockedKeys) digest(topic string, key []byte) keyDigest {
 	b.text = append(append(append(b.text[:0], topic...), 0), key...)

@@ -82,7 +82,7 @@ type DeadLetterColumns struct {
 // statement that writes its dead letter.
 //
 // The buffer outlives sessions, which run one at a time. Only the source's goroutine calls Begin,
-// Disable, BlockedKeys, DoneAt, Add and Rejection. A nil buffer is disabled and empty.
+// Disable, BlockedKeys, Done, Add and Rejection. A nil buffer is disabled and empty.
 type DeadLetterBuffer struct {
 	// OnResult, if set, is called on the Settler's goroutine once the fate of a dead letter is known. The result is
 	// Touched if the dead letter is stored. Otherwise it is Marked or RowGone, for a row that was marked or deleted first.
@@ -296,6 +296,16 @@ func (buf *DeadLetterBuffer) ForgetSettled() {
 	buf.mu.Lock()
 	defer buf.mu.Unlock()
 	clear(buf.mu.needless)
+}
+
+// isDone reports whether the row's dead letter has been published or discarded. Such a row must be
+// skipped if the stream delivers it again.
+func (buf *DeadLetterBuffer) isDone(row checkpoint.Row) bool {
+	if buf == nil || len(buf.done) == 0 {
+		return false
+	}
+	_, done := buf.done[row]
+	return done
 }
 
 // Stale reports whether the blocked keys must be reloaded from the dead-letter table.

@@ -9,27 +9,45 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
-	"walrelay/postgres"
+	"walrelay/postgres/deadletter/writesql"
 	"walrelay/postgres/searchpath"
 )
 
-func (s *Settler) deadLetterSQL() deadLetterSQL {
+func (s *Settler) deadLetterSQL() writesql.Builder {
 	to := s.deadLetters.columns
-	to.ID = postgres.Ident(to.ID)
-	to.EventID = postgres.Ident(to.EventID)
+	idType, eventIDType := s.inputTypes()
 	if to.IncludeMarked && s.rebuilt {
 		to.Open = "(" + to.Open + " or w.position <> '')"
 	}
-	return deadLetterSQL{s.Target, to}
+
+	return writesql.Builder{
+		Outbox:           s.Table.SQL(),
+		DeadLetters:      s.Table.DeadLetters().SQL(),
+		ID:               pgx.Identifier{to.ID}.Sanitize(),
+		EventID:          pgx.Identifier{to.EventID}.Sanitize(),
+		IDType:           idType,
+		EventIDType:      eventIDType,
+		Unique:           to.Unique,
+		Names:            to.Names,
+		Values:           to.Values,
+		Key:              to.Key,
+		Pending:          to.Open,
+		SameRow:          s.sameRowSQL(),
+		InStream:         to.InStream,
+		FromRecord:       to.FromRecord,
+		Guard:            s.Guard,
+		IDOperators:      s.Keys.ID.Operators,
+		EventIDOperators: s.Keys.SecondaryKey.Operators,
+	}
 }
 
 // writeDeadLettersSQL writes dead letters and settles their rows in one statement.
 func (s *Settler) writeDeadLettersSQL() string {
 	b := s.deadLetterSQL()
 	if s.After == checkpoint.Keep {
-		return searchpath.WithUserPath(b.insertOnly())
+		return searchpath.WithUserPath(b.InsertOnly())
 	}
-	return "/* walrelay:hold */ " + strings.TrimPrefix(s.settleSQL(b.input(), "ready", b.insert(), "$10"), "/* walrelay:settle */")
+	return "/* walrelay:hold */ " + strings.TrimPrefix(s.settleSQL(b.Input(), "ready", b.Insert(), "$10"), "/* walrelay:settle */")
 }
 
 // tryAgain is the outcome for a row that has to be passed to Settle again, although it is not locked.
@@ -90,7 +108,7 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []checkpoint.Pendin
 	return nil
 }
 
-// deadLetterArguments returns the arrays for the parameters of deadLetterSQL.input.
+// deadLetterArguments returns the arrays for the parameters of writesql.Builder.Input.
 func (s *Settler) deadLetterArguments(ctx context.Context, b *deadLetterBatch) ([]any, error) {
 	var reasons, topics, positions, codes, messages, records []string
 	var keys []*string
@@ -105,10 +123,10 @@ func (s *Settler) deadLetterArguments(ctx context.Context, b *deadLetterBatch) (
 		}
 
 		reasons = append(reasons, string(deadLetter.Reason))
-		topics = append(topics, Storable(deadLetter.Topic, encoding))
+		topics = append(topics, writesql.Storable(deadLetter.Topic, encoding))
 		positions = append(positions, position)
-		codes = append(codes, Storable(deadLetter.Code, encoding))
-		messages = append(messages, Storable(deadLetter.Err, encoding))
+		codes = append(codes, writesql.Storable(deadLetter.Code, encoding))
+		messages = append(messages, writesql.Storable(deadLetter.Err, encoding))
 		records = append(records, record)
 		keys = append(keys, deadLetter.key)
 	}
@@ -237,7 +255,7 @@ func (b *deadLetterBatch) wasSettled(k int) bool {
 	return b.outcomes[k] == Marked || b.outcomes[k] == Removed
 }
 
-// storedDeadLetter is a result of deadLetterSQL.lookup.
+// storedDeadLetter is a result of writesql.Builder.Lookup.
 type storedDeadLetter struct {
 	open        bool
 	replaceable *string
@@ -256,7 +274,7 @@ func (s *Settler) lookUpDeadLetters(ctx context.Context, b *deadLetterBatch) (ma
 	}
 
 	ids, events := KeyStrings(settled)
-	result, err := s.conn.Query(ctx, s.deadLetterSQL().lookup(), ids, events)
+	result, err := s.conn.Query(ctx, s.deadLetterSQL().Lookup(s.Keys.Unnest("$1", "$2")), ids, events)
 	if err != nil {
 		return nil, err
 	}
@@ -275,5 +293,5 @@ func (s *Settler) lookUpDeadLetters(ctx context.Context, b *deadLetterBatch) (ma
 func (s *Settler) replaces(row checkpoint.Row, stored storedDeadLetter) bool {
 	deadLetter := s.deadLetters.Get(row)
 	hasUnusedCopy := deadLetter.record != nil && !deadLetter.usesRecord()
-	return hasUnusedCopy && !s.deadLetters.columns.Displace && replacesStored(deadLetter.Position.String(), stored.replaceable)
+	return hasUnusedCopy && !s.deadLetters.columns.Displace && writesql.Replaces(deadLetter.Position.String(), stored.replaceable)
 }

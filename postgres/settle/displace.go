@@ -7,7 +7,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
-	"walrelay/postgres"
+	"walrelay/postgres/searchpath"
 )
 
 // If the outbox has no event id, the dead-letter table is unique on the row id alone, and earlier
@@ -17,9 +17,14 @@ import (
 // publishes it.
 
 // displace renumbers old dead letters that have the row ids which writeDeadLetters is about to
-// insert. args are the parameters of deadLetterSQL.input.
+// insert. args are the parameters of writesql.Builder.Input.
 func (s *Settler) displace(ctx context.Context, args []any) error {
-	if _, err := postgres.Write(ctx, s.conn, s.deadLetterSQL().displace(), args...); err != nil {
+	_, err := s.conn.Exec(ctx, searchpath.WriteSQL(s.deadLetterSQL().Displace()), args...)
+	if err != nil {
+		return fmt.Errorf("renumber dead letters whose row ids were reused: %w", err)
+	}
+
+	if err := searchpath.Repin(ctx, s.conn.PgConn()); err != nil {
 		return fmt.Errorf("renumber dead letters whose row ids were reused: %w", err)
 	}
 	return nil
@@ -41,24 +46,16 @@ func distinctIDs(rows []checkpoint.Pending, due []int) []int {
 // idOnly reports whether no column distinguishes two events with the same row id.
 func (c DeadLetterColumns) idOnly() bool { return c.Displace && c.ID == c.EventID }
 
-// DoneAt reports whether the dead letter of a row that was streamed at the given position has been published or discarded,
-// so that the row must be skipped. If the table has only a reusable id, two events can share it. The set of completed dead
-// letters is then keyed by id and WAL position (without the timeline), so DoneAt looks the row up by both.
+// DoneAt is like Done for a row that was streamed at the given position. If the table has only a
+// reusable id, two events can share it. The set of completed dead letters is then keyed by id and
+// WAL position (without the timeline), so DoneAt looks the row up by both.
 func (buf *DeadLetterBuffer) DoneAt(row checkpoint.Row, at outbox.Position) bool {
-	if buf == nil {
-		return false
-	}
-	if len(buf.needless) > 0 && at.LSN != 0 && buf.needless[row] == at {
+	if buf != nil && len(buf.needless) > 0 && at.LSN != 0 && buf.needless[row] == at {
 		return true
 	}
-	if len(buf.done) == 0 {
-		return false
-	}
-
-	if buf.columns.idOnly() {
+	if buf != nil && len(buf.done) > 0 && buf.columns.idOnly() {
 		_, position, _ := strings.Cut(at.String(), "/")
 		row = checkpoint.Row{Text: row.ID() + "\x00" + position}
 	}
-	_, done := buf.done[row.WithOrigin(0, 0)]
-	return done
+	return buf.isDone(row.WithOrigin(0, 0))
 }

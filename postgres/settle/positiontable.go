@@ -19,7 +19,7 @@ type keyDigest struct {
 }
 
 // positionTable maps digests to positions without their timelines, in a fifth of the memory of a map.
-// The zero value is empty.
+// A nil table is empty.
 type positionTable struct {
 	buckets map[uint16][]positionEntry // each sorted by digest
 	entries int
@@ -35,8 +35,18 @@ func (e *positionEntry) position() outbox.Position {
 	return outbox.Position{LSN: pglogrepl.LSN(binary.NativeEndian.Uint64(e.lsn[:])), Ordinal: e.ordinal}
 }
 
+func (t *positionTable) len() int {
+	if t == nil {
+		return 0
+	}
+	return t.entries
+}
+
 func (t *positionTable) find(d keyDigest) (bucket []positionEntry, i int, found bool) {
-	bucket = t.buckets[d.bucket]
+	if t != nil {
+		bucket = t.buckets[d.bucket]
+	}
+
 	i, found = slices.BinarySearchFunc(bucket, d.rest, func(e positionEntry, rest uint64) int {
 		return cmp.Compare(binary.NativeEndian.Uint64(e.digest[:]), rest)
 	})

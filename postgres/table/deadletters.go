@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
-	"walrelay/postgres/settle"
+	"walrelay/postgres/deadletter/writesql"
 )
 
 // Attribute is a pg_attribute row of the outbox or its dead-letter table.
@@ -58,13 +58,13 @@ FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid I
 
 // DeadLetterNameTaken reports whether the columns that were read for the dead-letter table are those of another table.
 func DeadLetterNameTaken(deadLetters []Attribute) bool {
-	return len(deadLetters) > 0 && !slices.ContainsFunc(deadLetters, func(l Attribute) bool { return l.Name == settle.ReasonColumn })
+	return len(deadLetters) > 0 && !slices.ContainsFunc(deadLetters, func(l Attribute) bool { return l.Name == writesql.ReasonColumn })
 }
 
 // NameTakenError reports that the service has a table with the name of the dead-letter table.
 func (o *Outbox) NameTakenError() error {
 	return &postgres.FatalError{
-		Reason: fmt.Sprintf("%s is not walrelay's dead-letter table, because it has no column %s", o.Table.DeadLetters(), settle.ReasonColumn),
+		Reason: fmt.Sprintf("%s is not walrelay's dead-letter table, because it has no column %s", o.Table.DeadLetters(), writesql.ReasonColumn),
 		Remedy: "once your service no longer has a table of that name, run " + o.Command("migrate up") +
 			" and apply the output of " + o.Command("migrate role") + ", " + RoleNameAdvice,
 	}

@@ -7,7 +7,7 @@ import (
 
 	"walrelay/internal/plain"
 	"walrelay/postgres"
-	"walrelay/postgres/settle"
+	"walrelay/postgres/deadletter/writesql"
 )
 
 // coarseTime matches types in which consecutive transactions commonly have the same time.
@@ -79,7 +79,7 @@ func (o *Outbox) recreateDeadLettersRemedy(column string) string {
 // recreateDeadLettersSteps gives the dead-letter table the current columns of the outbox. setting, if any, must change meanwhile.
 func (o *Outbox) recreateDeadLettersSteps(setting string) string {
 	steps := "resolve all dead letters, stop the relays, and drop the dead-letter table:" +
-		postgres.ShowSQL("%s", postgres.DoBlock(settle.DropResolved(o.Table.DeadLetters().SQL())))
+		postgres.ShowSQL("%s", postgres.DoBlock(writesql.DropResolved(o.Table.DeadLetters().SQL())))
 	if setting != "" {
 		steps += "set " + setting + ", and "
 	}
