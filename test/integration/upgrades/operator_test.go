@@ -74,9 +74,9 @@ func (s *site) run(file string) (r runResult) {
 	predicted, advice := s.doctor(file)
 	b := fixture.Command(s.t, s.environ(file), "run")
 	publishes := s.probe(file, b)
-	fixture.Await(s.t, fmt.Sprint("the relay publishes, pauses or exits; doctor advises: ", advice), func() bool {
+	fixture.Await(s.t, fmt.Sprint("the relay publishes, pauses, waits or exits; doctor advises: ", advice), func() bool {
 		r.publishes = publishes()
-		return r.publishes || !b.Running() || strings.Contains(b.Log(), `"msg":"paused`)
+		return r.publishes || !b.Running() || strings.Contains(b.Log(), `"msg":"paused`) || strings.Contains(b.Log(), "this relay waits as a standby")
 	})
 	if b.Running() {
 		b.Stop(s.t)
