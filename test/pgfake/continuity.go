@@ -105,6 +105,16 @@ func (s *Server) HasSlotRecord() bool {
 	return !slices.ContainsFunc(shard.All(s.cfg.Shards), func(id shard.ID) bool { return s.slotRowLocked(id, 1<<16).end == 0 })
 }
 
+// HasStoredDeletes reports whether a shard's slot record shows that the application deletes rows.
+func (s *Server) HasStoredDeletes() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(shard.All(s.cfg.Shards), func(id shard.ID) bool {
+		fields := strings.Fields(s.slotRowLocked(id, 1<<16).text) // the slot, its position, the time of the last delete, …
+		return len(fields) > 2 && strings.Trim(fields[2], "0") != ""
+	})
+}
+
 // HasOpenGap reports whether walrelay_state shows a gap after which no relay has streamed.
 func (s *Server) HasOpenGap() bool {
 	const gapRow = 1<<16 + 1

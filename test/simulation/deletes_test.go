@@ -32,6 +32,7 @@ func TestOnlyObservedDeletesProtectTheSlot(t *testing.T) {
 			{At: 4 * s, Do: LockRows{Rows: 1, For: 50 * s}},
 			{At: 6 * s, Do: OfflinePartition{Topic: busyTopic, For: 50 * s}},
 			{At: 7 * s, Do: Write{Seed: 3, Rows: 20, Keys: 10, Delete: true}},
+			{At: 19 * s, Do: assertion{claim: "the delete is stored", holds: func(w *world) bool { return w.pg.HasStoredDeletes() }}},
 			{At: 21 * s, Do: Kill{Relay: 0, Down: s}},
 		}},
 		"polled": {steps: erasedInFlight},
