@@ -154,7 +154,7 @@ func (a *Admin) await(ctx context.Context, limit time.Duration, cond func(state.
 	leaderSeen := time.Now()
 	for {
 		began := time.Now()
-		p, err := state.For(&a.outbox).ReadTablePause(ctx, a.conn, a.info)
+		p, err := a.Pause(ctx)
 		if err != nil {
 			return err
 		}

@@ -81,20 +81,13 @@ type Change struct {
 
 // Remaining is a cheaper Watch that yields only the dead letters that are still open, with their current state in both fields.
 func (a *Admin) Remaining(ctx context.Context, deadLetters Numbers) iter.Seq2[Change, error] {
-	return func(yield func(Change, error) bool) {
-		for entries, err := range a.Entries(ctx, deadLetters) {
-			if err != nil {
-				yield(Change{}, err)
-				return
-			}
-
-			for _, l := range entries {
-				if !yield(Change{Before: l, After: &l}, nil) {
-					return
-				}
-			}
+	return eachChange(deadLetters, func(chunk []int64) (changes []Change, err error) {
+		entries, err := a.readEntries(ctx, a.entriesSQL(openSQL), chunk)
+		for _, l := range entries {
+			changes = append(changes, Change{Before: l, After: &l})
 		}
-	}
+		return changes, err
+	})
 }
 
 // Watch records the current state of the dead letters, and returns an iterator that compares it with their state
@@ -105,9 +98,14 @@ func (a *Admin) Watch(ctx context.Context, deadLetters Numbers) (iter.Seq2[Chang
 		return nil, err
 	}
 
+	return eachChange(deadLetters, func(chunk []int64) ([]Change, error) { return a.compare(ctx, chunk, recorded) }), nil
+}
+
+// eachChange yields the changes that read returns for each chunk.
+func eachChange(deadLetters Numbers, read func(chunk []int64) ([]Change, error)) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		for chunk := range deadLetters.chunks {
-			changes, err := a.compare(ctx, chunk, recorded)
+			changes, err := read(chunk)
 			if err != nil {
 				yield(Change{}, err)
 				return
@@ -119,7 +117,7 @@ func (a *Admin) Watch(ctx context.Context, deadLetters Numbers) (iter.Seq2[Chang
 				}
 			}
 		}
-	}, nil
+	}
 }
 
 // recording returns the recorded entries of a chunk.

@@ -18,7 +18,7 @@ type KeyLimit int
 const (
 	minKeyLimit       = 100_000
 	memoryWithoutKeys = 32 << 20
-	memoryPerKey      = 32 // an entry of checkpoint.BlockedKeys, and room for the garbage collector
+	memoryPerKey      = 32 // an entry of settle.BlockedKeys, and room for the garbage collector
 )
 
 // KeyLimitFor returns the limit for a value of RELAY_MEMORY_LIMIT.

@@ -129,19 +129,19 @@ func (s *Schema) hadNoneSQL(alias string, e essential) string {
 	}
 
 	rest := alias + ".letter_rest"
-	noSign := allNullSQL(alias, s.droppedColumns(), rest+" -> 'key_unknown'", rest+" -> 'message'", rest+" -> 'record'")
+	noSign := countValuesSQL(alias, s.droppedColumns(), rest+" -> 'key_unknown'", rest+" -> 'message'", rest+" -> 'record'") + " = 0"
 
 	// letter_key shows a former aggregate id, unless a partition key has taken precedence.
-	noCandidate := allNullSQL(alias, s.unmappedColumns(), "(select min(value) from json_each_text("+rest+" -> 'columns'))")
+	noCandidate := countValuesSQL(alias, s.unmappedColumns(), "(select min(value) from json_each_text("+rest+" -> 'columns'))") + " = 0"
 	return fmt.Sprintf("%s and case when %s is null then %s.letter_key is null else %s end", noSign, s.partitionKeySQL(alias), alias, noCandidate)
 }
 
-// allNullSQL returns the condition that the columns of a dead letter and the further values are all NULL.
-func allNullSQL(alias string, columns []string, values ...string) string {
+// countValuesSQL returns how many of the columns of a dead letter and the further values are not NULL.
+func countValuesSQL(alias string, columns []string, values ...string) string {
 	for _, name := range columns {
 		values = append(values, alias+"."+postgres.Ident(name))
 	}
-	return "num_nonnulls(" + strings.Join(values, ", ") + ") = 0"
+	return "num_nonnulls(" + strings.Join(values, ", ") + ")"
 }
 
 // keyTraces returns the dead-letter columns that can show a former key, if e is an aggregate id without such a column.
@@ -154,11 +154,7 @@ func (s *Schema) keyTraces(e essential) []string {
 
 // hasPredecessorSQL returns the condition that any of the predecessors has a value.
 func (s *Schema) hasPredecessorSQL(alias string, e essential) string {
-	values := []string{"null"}
-	for _, name := range s.predecessors(e) {
-		values = append(values, alias+"."+postgres.Ident(name))
-	}
-	return "num_nonnulls(" + strings.Join(values, ", ") + ") > 0"
+	return countValuesSQL(alias, s.predecessors(e), "null") + " > 0"
 }
 
 // predecessors returns the dead-letter columns that may have held the value before its present column was added.

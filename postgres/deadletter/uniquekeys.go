@@ -3,7 +3,6 @@ package deadletter
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"walrelay/postgres"
 )
@@ -23,14 +22,9 @@ const uniqueKeysSQL = `
 // one or two quoted names. A table without any is damaged instead; see Shape.
 func (keys uniqueKeys) exclude(target string) bool {
 	for _, key := range keys {
-		names := make([]string, len(key))
-		for i, name := range key {
-			names[i] = postgres.Ident(name)
-		}
-
-		forward := strings.Join(names, ", ")
-		slices.Reverse(names)
-		if target == forward || target == strings.Join(names, ", ") {
+		reversed := slices.Clone(key)
+		slices.Reverse(reversed)
+		if target == postgres.IdentList(key) || target == postgres.IdentList(reversed) {
 			return false
 		}
 	}

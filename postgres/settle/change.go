@@ -4,9 +4,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
-
 	"walrelay/checkpoint"
+	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
 )
 
@@ -19,7 +18,7 @@ func (s Target) ProbeSQL(condition string) (setup, statement string) {
 
 	id, secondary := s.inputTypes()
 	wanted := fmt.Sprintf("select id::%s, event_id::%s, row_number() over () as n from (select %s, %s from %s where %s for update skip locked) r (id, event_id)",
-		id, secondary, pgx.Identifier{s.Keys.ID.Name}.Sanitize(), pgx.Identifier{s.Keys.SecondaryKey.Name}.Sanitize(), s.Table.SQL(), condition)
+		id, secondary, postgres.Ident(s.Keys.ID.Name), postgres.Ident(s.Keys.SecondaryKey.Name), s.Table.SQL(), condition)
 	change := s.expand(s.changeSQL("{wanted}", "wanted", "", "true"), "{wanted}", wanted)
 	return fmt.Sprintf("set local row_security = %t", s.Policies), searchpath.WithUserPath("/* walrelay:trial */ " + change + " select from touched")
 }
@@ -78,6 +77,6 @@ func (s Target) skipsMarked(deadLetters string) bool {
 
 // expand replaces the placeholders of a statement, and those in more.
 func (s Target) expand(statement string, more ...string) string {
-	return strings.NewReplacer(append(more, "{table}", s.Table.SQL(), "{id}", pgx.Identifier{s.Keys.ID.Name}.Sanitize(),
-		"{event_id}", pgx.Identifier{s.Keys.SecondaryKey.Name}.Sanitize(), "{same}", s.sameRowSQL(), "{guard}", s.Guard, "{days}", s.daysSQL)...).Replace(statement)
+	return strings.NewReplacer(append(more, "{table}", s.Table.SQL(), "{id}", postgres.Ident(s.Keys.ID.Name),
+		"{event_id}", postgres.Ident(s.Keys.SecondaryKey.Name), "{same}", s.sameRowSQL(), "{guard}", s.Guard, "{days}", s.daysSQL)...).Replace(statement)
 }

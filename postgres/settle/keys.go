@@ -10,6 +10,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
 )
 
@@ -49,14 +50,14 @@ func (i Keys) Unnest(id, secondary string) string {
 // their values.
 func (i Keys) MatchSQL(id, secondary string) string {
 	a, b := i.types()
-	return i.ID.Operators.Equal(pgx.Identifier{i.ID.Name}.Sanitize(), id+"::text::"+a) + " AND " +
-		i.SecondaryKey.Operators.Equal(pgx.Identifier{i.SecondaryKey.Name}.Sanitize(), secondary+"::text::"+b)
+	return i.ID.Operators.Equal(postgres.Ident(i.ID.Name), id+"::text::"+a) + " AND " +
+		i.SecondaryKey.Operators.Equal(postgres.Ident(i.SecondaryKey.Name), secondary+"::text::"+b)
 }
 
 // JoinSQL returns the condition that the row with the given alias has the keys w.id and w.event_id.
 func (i Keys) JoinSQL(alias string) string {
-	return i.ID.Operators.Equal(alias+"."+pgx.Identifier{i.ID.Name}.Sanitize(), "w.id") + " AND " +
-		i.SecondaryKey.Operators.Equal(alias+"."+pgx.Identifier{i.SecondaryKey.Name}.Sanitize(), "w.event_id")
+	return i.ID.Operators.Equal(alias+"."+postgres.Ident(i.ID.Name), "w.id") + " AND " +
+		i.SecondaryKey.Operators.Equal(alias+"."+postgres.Ident(i.SecondaryKey.Name), "w.event_id")
 }
 
 // ComparableSQL returns two expressions for the keys as a list, for both sides of a row-wise IN.

@@ -9,12 +9,12 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
 	"walrelay/postgres/statement"
 )
@@ -90,7 +90,7 @@ type Target struct {
 // TimestampTarget describes a table with a bigint id and a uuid event id, whose rows are pending
 // while cols.PublishedAt is NULL.
 func TimestampTarget(table outbox.Table, cols outbox.Columns, after checkpoint.AfterPublish) Target {
-	mark := pgx.Identifier{cols.PublishedAt}.Sanitize()
+	mark := postgres.Ident(cols.PublishedAt)
 	return Target{Table: table, Keys: Keys{Key{Name: cols.ID, Type: "bigint"}, Key{Name: cols.EventID, Type: "uuid"}}, After: after,
 		Open: func(row string) string { return row + "." + mark + " is null" }, Mark: mark + " = now()"}
 }
@@ -171,14 +171,14 @@ func (s Target) settleSQL(wanted, ready, deadLetters, allOrNone string) string {
 // sameRowSQL returns the condition that table row o is input row w. If the id is indexed, IS TRUE
 // keeps the planner off the event id's index, whose random values have poor locality.
 func (s Target) sameRowSQL() string {
-	secondary := s.Keys.SecondaryKey.Operators.Equal("o."+pgx.Identifier{s.Keys.SecondaryKey.Name}.Sanitize(), "w.event_id")
+	secondary := s.Keys.SecondaryKey.Operators.Equal("o."+postgres.Ident(s.Keys.SecondaryKey.Name), "w.event_id")
 	if s.ByID {
 		secondary = "(" + secondary + ") is true"
 	}
 	if s.Generation != "" {
 		secondary = s.sameOriginSQL()
 	}
-	return s.Keys.ID.Operators.Equal("o."+pgx.Identifier{s.Keys.ID.Name}.Sanitize(), "w.id") + " and " + secondary
+	return s.Keys.ID.Operators.Equal("o."+postgres.Ident(s.Keys.ID.Name), "w.id") + " and " + secondary
 }
 
 // Settle settles the rows and appends their outcomes to out, in order. On success the changes are
@@ -205,7 +205,7 @@ func (s *Settler) Settle(ctx context.Context, rows []checkpoint.Pending, out []O
 		err = s.settleInParts(ctx, rows, out[first:])
 	}
 
-	if pg, ok := errors.AsType[*pgconn.PgError](err); err != nil && (!ok || pg.Code != pgerrcode.LockNotAvailable) {
+	if err != nil && !postgres.IsLockTimeout(err) {
 		return out[:first], fmt.Errorf("settle %d rows: %w", len(rows), err)
 	}
 
