@@ -123,10 +123,6 @@ func (s *session) disableNotify(reason string) error {
 
 // wait returns on a notification, after d, or when stopCtx is cancelled.
 func (s *session) wait(stopCtx context.Context, d time.Duration) error {
-	if s.notices.received.Load() {
-		s.source.metrics.notifications.Inc()
-		return nil
-	}
 	if s.notListening {
 		_ = timing.Sleep(stopCtx, d) // the caller checks stopCtx
 		return nil
@@ -136,11 +132,7 @@ func (s *session) wait(stopCtx context.Context, d time.Duration) error {
 	defer done()
 
 	err := s.conn.PgConn().WaitForNotification(ctx)
-	switch {
-	case err == nil:
-		s.source.metrics.notifications.Inc()
-		return nil
-	case ctx.Err() != nil && !s.conn.IsClosed():
+	if err == nil || ctx.Err() != nil && !s.conn.IsClosed() {
 		return nil
 	}
 

@@ -16,17 +16,20 @@ func TestNotifyWakes(t *testing.T) {
 	w := f.Writer(t)
 	r := f.Relay(t).Ready(t)
 
+	// The poll at the start may find the first row without a notification.
+	fixture.Commit(t, w, fixture.Order("1"))
+	f.Settled(t)
+
 	for i := range 20 {
+		before := r.Metric(t, "walrelay_notifications_total")
 		fixture.Commit(t, w, fixture.Order("1"))
-		f.Events(t, i+1)
+		f.Events(t, i+2)
 		f.Settled(t)
+		fixture.Await(t, "a poll was due to a notification", func() bool { return r.Metric(t, "walrelay_notifications_total") > before })
 	}
 
 	if st := r.Status(); !st.Notified || st.Interval != "1m0s" {
 		t.Errorf("status %+v", st.Poll)
-	}
-	if n := r.Metric(t, "walrelay_notifications_total"); n < 20 {
-		t.Errorf("%v polls were due to a notification, want 20", n)
 	}
 
 	// Commits made while a batch is in flight also wake it.
