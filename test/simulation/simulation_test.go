@@ -41,8 +41,8 @@ func TestMain(m *testing.M) {
 }
 
 // A scenario counts as hung if virtual time does not advance for maxStallChecks checks,
-// stallCheckInterval apart in real time. On a busy machine, one with a runnable goroutine may
-// only be waiting for a processor, so it gets maxStarvedChecks.
+// stallCheckInterval apart in real time. On a busy machine, a process that still has work may
+// only be waiting for a processor, so its scenarios get maxStarvedChecks.
 const (
 	stallCheckInterval = 3 * time.Second
 	maxStallChecks     = 40
@@ -115,14 +115,20 @@ func runOnce(t *testing.T, p Plan) (r Result, finished bool) {
 		}
 
 		blockedFor += checksPerDump
-		if runnable { // one dump proves nothing, because it omits the bubble of a goroutine that assists the garbage collector
+		if isWorking(stacks) {
 			blockedFor = 0
 		}
 		if blockedFor >= maxStallChecks || checks >= maxStarvedChecks {
-			fmt.Fprintf(os.Stderr, "seed %d hangs:\n%s\n%s\n", p.Seed, p, stacks)
+			fmt.Fprintf(os.Stderr, "seed %d hangs:\n%s\n%s\n", p.Seed, p, suspectsFirst(stacks))
 			os.Exit(2)
 		}
 	}
+}
+
+// isWorking reports whether any goroutine waits for a processor or for the garbage collector. It cannot ask this of one
+// bubble, because a goroutine leaves its bubble while it assists the collector, which can take minutes at a low priority.
+func isWorking(stacks []byte) bool {
+	return bytes.Contains(stacks, []byte(" [runnable")) || bytes.Contains(stacks, []byte(" [GC assist"))
 }
 
 // hasGoroutine looks for a goroutine of a bubble that is in the state and has the call on its stack.
@@ -134,6 +140,20 @@ func hasGoroutine(stacks []byte, bubble, state, call string) bool {
 		}
 	}
 	return false
+}
+
+// suspectsFirst moves the goroutines that can stop virtual time to the start of a dump, because reports keep only that part.
+func suspectsFirst(stacks []byte) []byte {
+	var suspects, others [][]byte
+	for s := range bytes.SplitSeq(stacks, []byte("\n\n")) {
+		head, _, _ := bytes.Cut(s, []byte("\n"))
+		if bytes.Contains(head, []byte("synctest bubble")) && !bytes.Contains(head, []byte("(durable)")) {
+			suspects = append(suspects, s)
+		} else {
+			others = append(others, s)
+		}
+	}
+	return bytes.Join(append(suspects, others...), []byte("\n\n"))
 }
 
 // stopped counts abandoned scenarios, whose goroutines leak.
