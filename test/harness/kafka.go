@@ -60,6 +60,11 @@ func BrokerSetting(name, value string) KafkaOption {
 	return func(c *kafkaOptions) { c.more = append(c.more, kraft.Setting(name, value)) }
 }
 
+// OtherCluster gives the broker a cluster id of its own. It has the same requirement as Listener.
+func OtherCluster() KafkaOption {
+	return func(c *kafkaOptions) { c.more = append(c.more, kraft.OtherCluster()) }
+}
+
 // JavaProperty sets a JVM system property. It has the same requirement as Listener.
 func JavaProperty(name, value string) KafkaOption {
 	return func(c *kafkaOptions) { c.more = append(c.more, kraft.Property(name, value)) }

@@ -40,6 +40,7 @@ type settings struct {
 	Listeners        []Listener
 	More             map[string]string
 	ZooKeeper        bool   // it has the port of the controller
+	ClusterID        string // empty for the id that all other brokers share
 	Protocol         string // inter.broker.protocol.version; empty for the default
 }
 
@@ -69,6 +70,9 @@ func With(l Listener) Option {
 
 // Setting adds a line to server.properties.
 func Setting(name, value string) Option { return func(b *Broker) { b.set.More[name] = value } }
+
+// OtherCluster gives the broker another cluster id. ZooKeeper always does.
+func OtherCluster() Option { return func(b *Broker) { b.set.ClusterID = otherClusterID } }
 
 // ShortLived disables the JVM's optimizing compiler and concurrent garbage collector, which saves
 // about four CPU-seconds per start.
@@ -174,7 +178,16 @@ func (b *Broker) prepare(advertised string) error {
 	if err := os.CopyFS(b.set.Data, os.DirFS(b.install.formatted())); err != nil {
 		return fmt.Errorf("copy the formatted data folder: %w", err)
 	}
-	return nil
+	if b.set.ClusterID == "" {
+		return nil
+	}
+
+	path := filepath.Join(b.set.Data, "meta.properties")
+	meta, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, []byte(strings.Replace(string(meta), clusterID, b.set.ClusterID, 1)), 0o644)
 }
 
 func (s *settings) assignListenerPorts() error {

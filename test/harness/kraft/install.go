@@ -85,5 +85,8 @@ func formatNode(ctx context.Context, in *jars.Install, dir string, s settings) e
 	return nil
 }
 
-// clusterID is 16 bytes in base64, as Kafka wants it.
-const clusterID = "d2FscmVsYXktdGVzdHMtMQ"
+// A cluster id is 16 bytes in base64.
+const (
+	clusterID      = "d2FscmVsYXktdGVzdHMtMQ"
+	otherClusterID = "d2FscmVsYXktdGVzdHMtMg"
+)

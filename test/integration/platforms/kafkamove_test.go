@@ -2,6 +2,7 @@ package platforms
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"walrelay/test/harness"
@@ -11,7 +12,7 @@ import (
 // The steps of docs/deploy/kafka.md send each event to one cluster, and a replay gives the new one the earlier events in their order.
 func TestMoveToAnotherKafkaCluster(t *testing.T) {
 	t.Parallel()
-	next := harness.OwnKafka(t)
+	next := harness.OwnKafka(t, harness.OtherCluster())
 	for _, delivery := range []string{"at-least-once", "exactly-once"} {
 		t.Run(delivery, func(t *testing.T) {
 			t.Parallel()
@@ -27,8 +28,11 @@ func TestMoveToAnotherKafkaCluster(t *testing.T) {
 			r.Stop(t)
 			insert(3) // the writers keep running
 
-			f.Setenv("KAFKA_BROKERS", next.Brokers())
-			f.Walrelay(t, 0, "doctor")
+			// Behind the same host name, another cluster would count as a replacement, and need no command.
+			f.Setenv("KAFKA_BROKERS", strings.Replace(next.Brokers(), "127.0.0.1", "localhost", 1))
+			if report := f.Walrelay(t, 1, "doctor"); !strings.Contains(report, "walrelay accept") {
+				t.Errorf("doctor does not name the step for another cluster:\n%s", report)
+			}
 			f.Walrelay(t, 0, "replay", "--all")
 			f.Walrelay(t, 0, "accept", "--yes")
 			r = f.Relay(t).Ready(t)
