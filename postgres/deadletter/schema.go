@@ -133,8 +133,6 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 		if info.IDGeneration.SQL != "" {
 			schema.trackGenerations(st.outbox.SettleTarget(info))
 		}
-	} else if info.IDGeneration.Value != 0 {
-		return schema, fmt.Sprintf("table %s is too old for an outbox whose row ids were restarted: run %s", name, st.outbox.Command("migrate up")), nil
 	}
 
 	if keys.exclude(schema.Writes.Unique) {
@@ -207,16 +205,16 @@ func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() 
 
 	copied := slices.IndexFunc(deadLetters, func(l attribute) bool { return l.Name == OrderColumn })
 	for i, l := range deadLetters {
-		switch {
-		case l.Dropped:
-		case l.Name != "letter" && !strings.HasPrefix(l.Name, "letter_"):
-			schema.own = append(schema.own, l.Name)
-			if i > copied {
-				schema.addedOwn = append(schema.addedOwn, l.Name)
-			}
-			if _, paired := schema.pairs[l.Name]; !paired && l.Name != decoder.None && schema.fieldOf(l.Name) != "" {
-				schema.pairs[l.Name] = l // dropped from the outbox, but older dead letters have values
-			}
+		if l.Dropped || l.Name == OrderColumn || strings.HasPrefix(l.Name, "letter_") {
+			continue
+		}
+
+		schema.own = append(schema.own, l.Name)
+		if i > copied {
+			schema.addedOwn = append(schema.addedOwn, l.Name)
+		}
+		if _, paired := schema.pairs[l.Name]; !paired && l.Name != decoder.None && schema.fieldOf(l.Name) != "" {
+			schema.pairs[l.Name] = l // dropped from the outbox, but older dead letters have values
 		}
 	}
 

@@ -159,11 +159,9 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w settle.DeadL
 	if messages {
 		rest = fmt.Sprintf("case when %s then (w.record::json ->> '%s')::json else %s end", isMessageSQL, decoder.MessageMarker, rest)
 	}
-	if rest != "null" {
-		w.Names = append(w.Names, "letter_rest")
-		w.Values = append(w.Values, rest)
-	}
 
+	w.Names = append(w.Names, "letter_rest")
+	w.Values = append(w.Values, rest)
 	w.Key = "w.key"
 	w.Prepare = s.prepare
 	w.Explain = s.explainRebuild
