@@ -71,7 +71,7 @@ func (t Table) Decide(last Record, info table.Info, f Facts) Differences {
 	own := t.Succeed(last, info, f)
 	changed := t.Compare(last.Settings, info, "")
 	superseded := f.Strict || f.Seen.Any && last.Changes.Accepted.After(f.Seen.Accepted)
-	d := t.lostVariables(last.Settings, changed)
+	d := t.lostVariables(last.Settings, info, changed)
 
 	// A copy of a schema is a new tenant. Settings without an Origin show only whether the table has moved, as it also
 	// has in a restore, so topics that differ only by a lost ROUTER_TOPIC are not a copy's own.
@@ -284,7 +284,7 @@ var debeziumOnly = []string{
 }
 
 // lostVariables returns the variables that had another value than their default, and are now unset.
-func (t Table) lostVariables(last Settings, changed Differences) (d Differences) {
+func (t Table) lostVariables(last Settings, info table.Info, changed Differences) (d Differences) {
 	for _, name := range last.customVariables() {
 		before, differs := changed.find(name)
 		if name == "OUTBOX_PENDING" {
@@ -295,6 +295,7 @@ func (t Table) lostVariables(last Settings, changed Differences) (d Differences)
 		case slices.Contains(t.outbox.Choices.Explicit, name):
 		case slices.Contains(storedByValue, name) && !differs:
 		case slices.Contains(debeziumOnly, name) && changed.Has("ROUTER_FORMAT"): // the format itself is either chosen or lost
+		case name == "OUTBOX_COLUMN_PUBLISHED_AT" && last.Keeps() && info.HasOwnMarks(t.outbox.Columns.PublishedAt): // migrate mark prints that value
 		default:
 			d = append(d, Difference{Variable: name, Stored: cmp.Or(before.Stored, "set")})
 		}

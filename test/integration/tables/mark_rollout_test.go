@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/postgres/table"
 	"walrelay/test/integration/fixture"
 	"walrelay/test/staterow"
 )
@@ -30,6 +31,28 @@ func TestMarkBeforeTheCutoverIsRefused(t *testing.T) {
 	o.set(hiddenMarks...)
 	o.stream().Stop(t)
 	o.adopt(output)
+	o.leaveKeep()
+	o.insert(3, 3)
+	o.expect(1, 2, 3)
+}
+
+// Instead of adding the printed settings, a team can remove those of keep. That is no lost variable, unless the
+// column which the relay would then mark is the application's.
+func TestRemovingTheSettingsOfKeepNeedsNoAccept(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn, "", hiddenMarks...)
+	relay := o.stream()
+	o.insert(1, 2)
+	o.expect(1, 2)
+	relay.Stop(t)
+	o.command(0, "migrate", "mark")
+	o.stream().Stop(t) // it stores the variable, which now hides a column
+
+	o.set("RELAY_AFTER_PUBLISH=", "RELAY_MODE=", "OUTBOX_COLUMN_PUBLISHED_AT=")
+	o.exec("COMMENT ON COLUMN outbox.published_at IS NULL")
+	containsWords(t, o.command(1, "doctor"), "OUTBOX_COLUMN_PUBLISHED_AT is unset")
+
+	o.exec("COMMENT ON COLUMN outbox.published_at IS '" + table.MarkComment + "'")
+	o.command(0, "doctor")
 	o.leaveKeep()
 	o.insert(3, 3)
 	o.expect(1, 2, 3)
