@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -40,6 +41,40 @@ func TestNotifyWakes(t *testing.T) {
 	r.Stop(t)
 	if v := f.Verify(t, w.Committed()); v.Duplicates > 0 {
 		t.Errorf("%d events were published twice", v.Duplicates)
+	}
+}
+
+// While too many published rows are locked, the relay does not poll. A notification must then wake it only once.
+func TestNotificationWhileReadingHasStopped(t *testing.T) {
+	t.Parallel()
+	const (
+		limit  = 16_384 // unsettledLimit of package polling
+		insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', n, 'created' FROM generate_series(1, %d) n"
+	)
+
+	f := polling(t, fixture.Notify(), fixture.Set("POLLING_NOTIFY", "on"), fixture.Set("RELAY_EXISTING_ROWS", "publish"))
+	f.DB.Exec(t, fmt.Sprintf(insert, limit))
+	locker := f.DB.Connect(t)
+	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
+		t.Fatal(err)
+	}
+
+	r := f.Relay(t)
+	fixture.Await(t, "all published rows wait for their locks", func() bool { return r.Status().Unsettled >= limit })
+	before := r.Metric(t, "walrelay_notifications_total")
+	sent := 0.0
+	fixture.Await(t, "a notification has woken the relay", func() bool {
+		f.DB.Exec(t, fmt.Sprintf(insert, 1))
+		sent++
+		return r.Metric(t, "walrelay_notifications_total") > before
+	})
+
+	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+	f.Settled(t)
+	if n := r.Metric(t, "walrelay_notifications_total") - before; n > sent {
+		t.Errorf("%v notifications woke the relay %v times", sent, n)
 	}
 }
 
