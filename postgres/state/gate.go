@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/rowstatus"
 	"walrelay/outbox/identity"
 	"walrelay/postgres"
@@ -285,6 +286,7 @@ var debeziumOnly = []string{
 
 // lostVariables returns the variables that had another value than their default, and are now unset.
 func (t Table) lostVariables(last Settings, info table.Info, changed Differences) (d Differences) {
+	leavesKeep := last.Keeps() && t.outbox.AfterPublish != checkpoint.Keep
 	for _, name := range last.customVariables() {
 		before, differs := changed.find(name)
 		if name == "OUTBOX_PENDING" {
@@ -295,7 +297,7 @@ func (t Table) lostVariables(last Settings, info table.Info, changed Differences
 		case slices.Contains(t.outbox.Choices.Explicit, name):
 		case slices.Contains(storedByValue, name) && !differs:
 		case slices.Contains(debeziumOnly, name) && changed.Has("ROUTER_FORMAT"): // the format itself is either chosen or lost
-		case name == "OUTBOX_COLUMN_PUBLISHED_AT" && last.Keeps() && info.HasOwnMarks(t.outbox.Columns.PublishedAt): // migrate mark prints that value
+		case name == "OUTBOX_COLUMN_PUBLISHED_AT" && leavesKeep && info.HasOwnMarks(t.outbox.Columns.PublishedAt): // migrate mark prints that value
 		default:
 			d = append(d, Difference{Variable: name, Stored: cmp.Or(before.Stored, "set")})
 		}

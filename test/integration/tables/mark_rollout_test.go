@@ -47,7 +47,10 @@ func TestRemovingTheSettingsOfKeepNeedsNoAccept(t *testing.T) {
 	o.command(0, "migrate", "mark")
 	o.stream().Stop(t) // it stores the variable, which now hides a column
 
-	o.set("RELAY_AFTER_PUBLISH=", "RELAY_MODE=", "OUTBOX_COLUMN_PUBLISHED_AT=")
+	o.set("OUTBOX_COLUMN_PUBLISHED_AT=") // while keep remains, it is lost
+	containsWords(t, o.command(1, "doctor"), "OUTBOX_COLUMN_PUBLISHED_AT is unset")
+
+	o.set("RELAY_AFTER_PUBLISH=", "RELAY_MODE=")
 	o.exec("COMMENT ON COLUMN outbox.published_at IS NULL")
 	containsWords(t, o.command(1, "doctor"), "OUTBOX_COLUMN_PUBLISHED_AT is unset")
 

@@ -53,7 +53,8 @@ A relay waits in these cases:
     the server and the host or database name are new, so a failover behind a known host does not.
   - A lost variable: it had a value other than its default, and is now unset. This covers
     OUTBOX_PENDING, KAFKA_PARTITIONER, and the ROUTER_* and OUTBOX_COLUMN_* variables that shape
-    records. Setting it to any value, including its default, ends the wait.
+    records. Setting it to any value, including its default, ends the wait. A relay that leaves
+    RELAY_AFTER_PUBLISH=keep does not wait if it would mark the column that migrate mark has added.
   - KAFKA_PARTITIONER: at the first start it is unset, and exactly one other partitioner fits the
     latest records of a topic. That needs the Read ACL, several keys, and a topic that the newest
     rows or the settings name.
