@@ -21,7 +21,7 @@ const root = "../.."
 const (
 	readmeWords = 1_400
 	pageWords   = 3_200
-	userWords   = 50_000
+	userWords   = 53_000
 	manualWords = 76_000
 )
 
