@@ -61,20 +61,25 @@ func (a Admin) Peek(ctx context.Context) (Status, error) {
 	return s, err
 }
 
-// CheckResume returns the *FatalError with which a relay with these options would refuse the rows that are
-// pending at its first start, in any shard. It needs no running relay, and changes no row of the outbox.
+// CheckResume returns the *FatalError with which a relay with these options would refuse its first start,
+// in any shard. It needs no running relay, and changes no row of the outbox.
 func (a Admin) CheckResume(ctx context.Context) error {
 	o := Options(a)
 	for _, id := range shard.All(o.Relay.Shards) {
 		o.Shard = id.Index
-		outbox, slots, err := newOutbox(o)
+		settings, err := o.setup()
+		if err != nil {
+			return err
+		}
+		outbox, routes, err := setup.Routed(settings)
 		if err != nil {
 			return err
 		}
 
+		checks := admission.Options{Outbox: outbox, Existing: o.Relay.ExistingRows, Partitioner: o.partitioner(routes)}
 		err = outbox.WithConn(ctx, func(conn *pgx.Conn, info table.Info) error {
 			if o.Relay.Mode != Polling { // a first start that finds a slot streams from it
-				status, err := slots.Status(ctx, conn)
+				status, err := o.slots(outbox).Status(ctx, conn)
 				if err != nil {
 					return err
 				}
@@ -82,7 +87,7 @@ func (a Admin) CheckResume(ctx context.Context) error {
 					return nil
 				}
 			}
-			_, err := admission.CheckFirstStart(ctx, conn, outbox, info, o.Relay.ExistingRows)
+			_, err := checks.CheckFirstStart(ctx, conn, info)
 			return err
 		})
 		if err != nil {

@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
-	"walrelay/relay/admission"
 	"walrelay/relay/monitor"
 )
 
@@ -25,11 +24,15 @@ type resumeCheck struct {
 	// Only the goroutine that calls checkResume uses these.
 	due    time.Time
 	passed bool // nothing is refused, and the first start is over
+
+	trialRenewed time.Time
 }
 
 // checkResume verifies a paused relay if that is due. It does not use the session's connection: waiting
 // there for a locked table would delay the answer to a request, and could cost the advisory lock.
 func (s *sources) checkResume(ctx context.Context) {
+	s.renewTrial(ctx)
+
 	c := &s.resume
 	switch {
 	case s.isLeader(): // a session that publishes has passed the same checks
@@ -57,7 +60,7 @@ func (s *sources) updateResume(ctx context.Context) (passed bool) {
 			return err
 		}
 		if s.current().mode == Polling { // a streaming session applies RELAY_EXISTING_ROWS before it pauses
-			firstStart, err = admission.CheckFirstStart(ctx, conn, &s.outbox, info, s.existing)
+			firstStart, err = s.tables.CheckFirstStart(ctx, conn, info)
 		}
 		return err
 	})

@@ -33,6 +33,7 @@ const (
 	messagesRow    rowKind = 65794 // Messages, as JSON; outbox_emit reads it too
 
 	ignoredRow rowKind = 66048 // Ignored, as JSON
+	trialRow   rowKind = 66304 // Trial: any text while it is open
 
 	// Copies of the SlotRecord that earlier releases wrote while its usual row was locked. They are only read.
 	firstSpareRow rowKind = 69632

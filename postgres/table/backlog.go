@@ -86,8 +86,8 @@ func (o *Outbox) CheckSkippable(info Info) error {
 
 // SkipPending marks all pending rows as published without publishing them. It reads their ids from
 // one snapshot on a second connection and updates them in batches, so rows that commit meanwhile
-// are not skipped, whatever their ids.
-func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, info Info, log *slog.Logger) error {
+// are not skipped, whatever their ids. It calls check after it has taken the snapshot, and marks nothing if that fails.
+func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, info Info, log *slog.Logger, check func() error) error {
 	if err := o.CheckSkippable(info); err != nil {
 		return err
 	}
@@ -104,10 +104,16 @@ func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, info Info, log
 	write := fmt.Sprintf("/* walrelay:skip */ UPDATE %s SET %s WHERE %s AND %s",
 		o.Table.SQL(), info.MarkSQL(), info.Model.IDInSQL(id, "$1::text[]::"+info.Model.IDArrayType()), pending+o.GuardSQL("AND"))
 	var skipped int64
+	var refusal error
 	lastLog := time.Now()
 	err = pgx.BeginTxFunc(ctx, reader, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, read); err != nil {
 			return err
+		}
+
+		refusal = check()
+		if refusal != nil {
+			return nil
 		}
 
 		for {
@@ -133,6 +139,9 @@ func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, info Info, log
 	})
 	if err != nil {
 		return fmt.Errorf("mark existing rows: %w", err)
+	}
+	if refusal != nil {
+		return refusal
 	}
 
 	log.Warn("existing rows were skipped: they are marked as published but were not sent to Kafka", "rows", skipped)

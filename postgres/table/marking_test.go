@@ -66,7 +66,7 @@ func TestMarkingWithoutPublishing(t *testing.T) {
 		_, err = tx.Exec(t.Context(), change)
 		storetest.Must(t, err)
 
-		if err := o.SkipPending(t.Context(), r.Conn, r.Info, slog.New(slog.DiscardHandler)); err != nil {
+		if err := o.SkipPending(t.Context(), r.Conn, r.Info, slog.New(slog.DiscardHandler), func() error { return nil }); err != nil {
 			return err
 		}
 		return tx.Commit(t.Context())

@@ -2,11 +2,13 @@ package admission
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
@@ -27,45 +29,128 @@ const (
 	maxAutoRows = 10_000
 )
 
-// Existing applies RELAY_EXISTING_ROWS at the first start. The caller holds the advisory lock.
-func (o Options) ApplyExisting(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+// applyExisting makes the refusals of the first start, and then applies RELAY_EXISTING_ROWS. It examines the rows before it
+// asks Kafka, so that the events that are written meanwhile are neither counted nor skipped.
+func (o Options) applyExisting(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	checkTopics := func() error { return o.checkTopics(ctx, conn, info) }
 	if o.Existing == SkipRows {
-		return o.Outbox.SkipPending(ctx, conn, info, o.Log)
+		return o.Outbox.SkipPending(ctx, conn, info, o.Log, checkTopics)
 	}
 
-	n, age, err := o.Outbox.CountPending(ctx, conn, info, maxAutoRows+1)
+	b, err := o.readBacklog(ctx, conn, info)
 	if err != nil {
 		return err
 	}
-	if n == 0 {
-		return nil
-	}
-	if n > maxAutoRows && o.Existing == AutoRows {
-		return &postgres.FatalError{
-			Reason: fmt.Sprintf("table %s holds more than %d unpublished rows (%s), and no relay has run on it before", o.Outbox.Table, maxAutoRows, age),
-			Remedy: "set RELAY_EXISTING_ROWS=publish to publish them, or RELAY_EXISTING_ROWS=skip to mark them as published without sending them",
-		}
-	}
 
 	if o.Existing == AutoRows {
-		column, sent, err := o.Outbox.CountSentElsewhere(ctx, conn, info, maxAutoRows)
-		if err != nil {
+		if err := o.checkBacklog(ctx, conn, info, b); err != nil {
 			return err
 		}
+	}
+	if err := checkTopics(); err != nil {
+		return err
+	}
 
-		if sent > 0 {
-			return &postgres.FatalError{
-				Reason: fmt.Sprintf("table %s holds %s (%s), no relay has run on it before, "+
-					"and %d of them have a timestamp in column %q: another publisher may have published them",
-					o.Outbox.Table, table.FormatPending(n, false), age, sent, column),
-				Remedy: fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published; "+
-					"or RELAY_EXISTING_ROWS=publish to publish them all, or RELAY_EXISTING_ROWS=skip to mark them as published without sending them", column),
-			}
+	o.announce(b)
+	return nil
+}
+
+// checkAbandoned repeats the refusals of RELAY_EXISTING_ROWS=auto, because another publisher may have gone on since the
+// trial. It does not skip again, because the rows may as well be events that nobody has sent.
+func (o Options) checkAbandoned(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	if o.Existing == PublishRows || o.Outbox.AfterPublish == checkpoint.Keep {
+		return nil
+	}
+
+	b, err := o.readBacklog(ctx, conn, info)
+	if err != nil {
+		return err
+	}
+
+	b.history = "no relay has published it, or run in the last hour"
+	b.skip = "skip them with this statement, because RELAY_EXISTING_ROWS=skip applies only once:" + o.skipSQL(info, "")
+	err = o.checkBacklog(ctx, conn, info, b)
+	if refusal, refused := errors.AsType[*postgres.FatalError](err); refused {
+		refusal.Remedy += "if the relay has a slot, run " + o.Outbox.Command("slot drop") + " after the statement, because a stream also sends marked rows"
+	}
+	if err != nil {
+		return err
+	}
+
+	o.announce(b)
+	return nil
+}
+
+// backlog is the pending rows of a table that no relay has published.
+type backlog struct {
+	rows int // up to maxAutoRows+1
+	age  string
+
+	// Parts of a refusal.
+	history string
+	skip    string
+}
+
+func (o Options) readBacklog(ctx context.Context, conn *pgx.Conn, info table.Info) (b backlog, err error) {
+	b.history = "no relay has run on it before"
+	b.skip = "RELAY_EXISTING_ROWS=skip to mark them as published without sending them"
+	b.rows, b.age, err = o.Outbox.CountPending(ctx, conn, info, maxAutoRows+1)
+	return b, err
+}
+
+func (o Options) announce(b backlog) {
+	if b.rows > 0 {
+		o.Log.Info("publishing existing rows first", "rows", table.FormatPending(b.rows, b.rows > maxAutoRows), "age", b.age)
+	}
+}
+
+// checkBacklog makes the refusals of RELAY_EXISTING_ROWS=auto.
+func (o Options) checkBacklog(ctx context.Context, conn *pgx.Conn, info table.Info, b backlog) error {
+	if b.rows == 0 {
+		return nil
+	}
+	if b.rows > maxAutoRows {
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("table %s holds more than %d unpublished rows (%s), and %s", o.Outbox.Table, maxAutoRows, b.age, b.history),
+			Remedy: "set RELAY_EXISTING_ROWS=publish to publish them, or " + b.skip,
 		}
 	}
 
-	o.Log.Info("publishing existing rows first", "rows", table.FormatPending(n, n > maxAutoRows), "age", age)
-	return nil
+	situation := fmt.Sprintf("table %s holds %s (%s), %s", o.Outbox.Table, table.FormatPending(b.rows, false), b.age, b.history)
+	column, sent, err := o.Outbox.CountSentElsewhere(ctx, conn, info, maxAutoRows)
+	if err != nil {
+		return err
+	}
+	if sent > 0 {
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("%s, and %d of them have a timestamp in column %q: another publisher may have published them", situation, sent, column),
+			Remedy: fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published; "+
+				"or RELAY_EXISTING_ROWS=publish to publish them all, or %s", column, b.skip),
+		}
+	}
+
+	overtaken, err := o.Outbox.CountOvertaken(ctx, conn, info)
+	if postgres.IsRefused(conn, err) && !postgres.IsLockTimeout(err) { // a table that is too large to search must still start
+		o.Log.Warn("cannot check whether existing rows would follow newer events of their keys", "error", err)
+		return nil
+	}
+	if err != nil || overtaken == 0 {
+		return err
+	}
+
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("%s, and %d of them would follow newer events: their keys have published rows that were created over an hour later",
+			situation, overtaken),
+		Remedy: "set RELAY_EXISTING_ROWS=publish to publish them all, or leave out just those rows with" + o.skipSQL(info, " AND "+o.Outbox.OvertakenSQL(info)),
+	}
+}
+
+// skipSQL shows the statement that settles the pending rows l of all shards without publishing them. and narrows its condition.
+func (o Options) skipSQL(info table.Info, and string) string {
+	if info.MarkSQL() == "" {
+		return postgres.ShowSQL("DELETE FROM %s l WHERE %s%s", o.Outbox.Table.SQL(), info.Model.PendingSQL("l"), and)
+	}
+	return postgres.ShowSQL("UPDATE %s l SET %s WHERE %s%s", o.Outbox.Table.SQL(), info.MarkSQL(), info.Model.PendingSQL("l"), and)
 }
 
 // Unknown decides what happens to rows that predate the slot with RELAY_AFTER_PUBLISH=keep, which
@@ -137,5 +222,5 @@ func CheckLostSlot(ctx context.Context, conn *pgx.Conn, table table.Outbox, info
 // first start. It is read-only.
 func CheckExisting(ctx context.Context, conn *pgx.Conn, table table.Outbox, info table.Info) error {
 	src := Options{Outbox: &table, Existing: AutoRows, Log: slog.New(slog.DiscardHandler)}
-	return src.ApplyExisting(ctx, conn, info)
+	return src.applyExisting(ctx, conn, info)
 }

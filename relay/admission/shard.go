@@ -29,6 +29,7 @@ type Gate struct {
 	Options
 	settings *SettingsGate
 	closed   atomic.Pointer[ClosedError] // nil unless the relay waits
+	unstored bool                        // the session has found no settings, and leaves storing them to Tables.FinishStart
 }
 
 // ClosedError is why the sharding record forbids a relay to publish.
@@ -74,27 +75,18 @@ func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.In
 			return delivery.Admission{}, err
 		}
 
-		if stored == (state.Settings{}) {
-			if err := g.checkFirstStart(ctx, b.Conn, info); err != nil {
-				return delivery.Admission{}, err
-			}
-		}
-
 		a := delivery.Admission{
 			StopAt:               layout.StopAt,
 			LeavingKeep:          leavesKeep,
 			ShardedByAggregateID: info.ShardedByAggregateID && !g.Outbox.IgnoresPartitionKey,
 		}
+
+		g.unstored = stored == (state.Settings{})
+		if g.unstored {
+			return a, nil
+		}
 		return a, g.recordSettings(ctx, b.Conn, info, stored, a)
 	}
-}
-
-// checkFirstStart compares the partitioner, unless walrelay accept could not store its result for this relay.
-func (g *Gate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	if _, why, err := state.For(g.Outbox).CheckAccess(ctx, conn); err != nil || why != "" {
-		return err
-	}
-	return g.settings.checkFirstStart(ctx, conn, info)
 }
 
 // recordSettings stores the settings for the next leader and walrelay reshard. If PostgreSQL refuses the

@@ -1,10 +1,12 @@
-// Package keysample infers the partitioner of a topic's producers from its latest records. Users may not rely on this package.
+// Package keysample infers the partitioner of a topic's producers from its latest records, and finds missing topics.
+// Users may not rely on this package.
 package keysample
 
 import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math"
 	"slices"
@@ -73,16 +75,45 @@ func (s *Sample) Conclusive() bool {
 	return math.Pow(float64(s.partitions), float64(len(s.keys))) >= minOdds
 }
 
-// FindOther returns the first of the topics whose conclusive sample fits exactly one partitioner, if that is not the configured one.
-// It skips topics that are missing or that the ACLs hide.
-func FindOther(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []string) (topic string, fitting sink.Partitioner, err error) {
+// ErrUnread means that Kafka has answered, but that the records could not be read in time.
+var ErrUnread = errors.New("read the latest records")
+
+func newClient(cfg sink.Config, extra []kgo.Opt) (*kgo.Client, error) {
 	opts, err := cfg.Connect(slog.New(slog.DiscardHandler))
 	if err != nil {
-		return "", "", err
+		return nil, err
 	}
 
 	opts = append(opts, kgo.SeedBrokers(cfg.Brokers...), kgo.ClientID(cfg.ClientID), kgo.DisableClientMetrics(), kgo.RequestRetries(len(cfg.Brokers)))
-	client, err := seeds.NewClient(append(opts, extra...))
+	return seeds.NewClient(append(opts, extra...))
+}
+
+// Missing returns, in order, those of the topics that do not exist. A topic that the ACLs hide may exist.
+func Missing(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []string) (missing []string, err error) {
+	client, err := newClient(cfg, extra)
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+
+	resp, err := kafkameta.Request(topics...).RequestWith(ctx, client)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, t := range resp.Topics {
+		if t.ErrorCode == kerr.UnknownTopicOrPartition.Code && t.Topic != nil {
+			missing = append(missing, *t.Topic)
+		}
+	}
+	slices.Sort(missing)
+	return missing, nil
+}
+
+// FindOther returns the first of the topics whose conclusive sample fits exactly one partitioner, if that is not the configured one.
+// It skips topics that are missing or that the ACLs hide.
+func FindOther(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []string) (topic string, fitting sink.Partitioner, err error) {
+	client, err := newClient(cfg, extra)
 	if err != nil {
 		return "", "", err
 	}
@@ -109,11 +140,8 @@ func FindOther(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []s
 	}
 
 	err = ReadLatest(ctx, client, readable, func(r *kgo.Record) { samples[r.Topic].Add(r) })
-	if errors.Is(err, kerr.TopicAuthorizationFailed) {
-		return "", "", nil
-	}
 	if err != nil {
-		return "", "", err
+		return "", "", fmt.Errorf("%w: %w", ErrUnread, err)
 	}
 
 	slices.Sort(readable)

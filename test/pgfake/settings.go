@@ -47,6 +47,15 @@ func (s *Server) handleSettings() {
 	})
 
 	s.Handle(Statement{Match: Tagged("first-topics"), Run: func(*Call) ([][]any, error) { return nil, nil }}) // no other producer has published the table
+
+	// No simulated first start is abandoned, so the trial is not stored.
+	none := func(*Call) ([][]any, error) { return nil, nil }
+	s.Handle(Statement{Match: Tagged("trial-read"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"idle", pgtype.Int8OID}}, Run: none})
+	s.Handle(Statement{Match: Tagged("trial-write"), Params: []uint32{pgtype.TextOID}, Run: none})
+	s.Handle(Statement{Match: Tagged("overtaken"), Columns: []Column{{"rows", pgtype.Int8OID}}, Run: func(*Call) ([][]any, error) {
+		return [][]any{{int64(0)}}, nil
+	}})
+
 	s.Handle(Statement{Match: Tagged("mark-kept"), Params: []uint32{pgtype.TextArrayOID}, Run: s.markKept})
 	s.Handle(Statement{Match: Tagged("extent"), Columns: []Column{{"pages", pgtype.Int8OID}, {"relations", pgtype.Int8OID}}, Run: s.extent})
 	s.Handle(Statement{Match: Tagged("pages"), Columns: []Column{{"id", pgtype.TextOID}}, Run: s.pendingInPages})

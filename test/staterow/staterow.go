@@ -11,6 +11,7 @@ const (
 	Settings   = "65793"
 	Messages   = "65794"
 	Ignored    = "66048"
+	Trial      = "66304"
 	FirstSpare = "69632"
 
 	// Snapshot is followed by the chunks of its list of rows.

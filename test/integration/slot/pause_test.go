@@ -59,6 +59,7 @@ func TestAnotherWorkerIsNotDisturbed(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.Set("RELAY_MODE", mode))
+			f.Setenv("ROUTER_TOPIC", "{service}.orders")
 
 			// A sequence records even updates that are rolled back.
 			f.DB.Exec(t, `CREATE SEQUENCE touched; GRANT USAGE ON touched TO PUBLIC;

@@ -1,0 +1,74 @@
+package admission
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/outbox"
+	"walrelay/outbox/identity"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
+	"walrelay/sink/keysample"
+)
+
+const (
+	// The search for published rows reaches past the backlog that RELAY_EXISTING_ROWS=auto allows.
+	historyRows  = 1000
+	historyDepth = maxAutoRows + historyRows
+	historyPages = 500
+
+	topicsLimit = 3 * time.Second
+	shownTopics = 3
+)
+
+// checkTopics refuses a first start that would create default topics for events that another publisher has sent elsewhere.
+// It passes unless Kafka answers promptly, and if o has no Partitioner.
+func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	p := o.Partitioner
+	named := func(variable string) bool {
+		return slices.Contains([]string{"ROUTER_TOPIC", "ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME"}, variable)
+	}
+	if p.Routes == nil || slices.ContainsFunc(o.Outbox.Choices.Explicit, named) {
+		return nil
+	}
+
+	var topics []string
+	search := func(list string) string {
+		return fmt.Sprintf("SELECT * FROM (%s) l WHERE marked LIMIT %d", o.Outbox.RecentRowsSQL(info, list, historyDepth, historyPages), historyRows)
+	}
+	err := sampleRows(ctx, conn, o.Outbox, info, o.Outbox.MarkedSQL(info), search, func(ev *outbox.Event, _ bool) {
+		if ev != nil && ev.Topic == nil {
+			topics = p.addTopic(topics, p.Routes.Known(ev))
+		}
+	})
+	if err != nil || len(topics) == 0 {
+		return err
+	}
+
+	limited, done := context.WithTimeout(ctx, topicsLimit)
+	defer done()
+
+	missing, err := keysample.Missing(limited, p.Kafka, p.KafkaOpts, topics)
+	if err != nil {
+		o.Log.Info("the topics of the published rows were not looked up", "error", err)
+		return ctx.Err()
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+
+	if more := len(missing) - shownTopics; more > 0 {
+		missing = append(missing[:shownTopics], fmt.Sprintf("and %d more", more))
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("another publisher has marked rows of table %s, but Kafka lacks their default topics (%s), so consumers may not get the relay's events",
+			o.Outbox.Table, strings.Join(missing, ", ")),
+		Remedy: fmt.Sprintf("set ROUTER_TOPIC to the topics that the consumers read; or, to use the default topics, set ROUTER_TOPIC=%s",
+			identity.DefaultTopic(identity.Format(o.Outbox.Routing.Format))),
+	}
+}

@@ -1,0 +1,358 @@
+package slot
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/postgres"
+	"walrelay/sink"
+	"walrelay/test/integration/fixture"
+	"walrelay/test/staterow"
+)
+
+const (
+	pendingPayloads = "SELECT coalesce(string_agg(payload::text, ' ' ORDER BY id), '') FROM outbox WHERE published_at IS NULL"
+	ageTheState     = "UPDATE walrelay_state SET updated_at = updated_at - interval '61 minutes'"
+	largeBacklog    = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', 'a', 'created', '0' FROM generate_series(1, 10001)"
+)
+
+// takeover is a table and a broker that an earlier publisher has used.
+type takeover struct {
+	*fixture.Fixture
+	t      *testing.T
+	broker *kfake.Cluster
+}
+
+// newTakeover fills the topic "orders" with keyed records, as a client with that partitioner would.
+func newTakeover(t *testing.T, earlier sink.Partitioner, settings string) takeover {
+	broker, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(8, "orders"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(broker.Close)
+
+	client, err := kgo.NewClient(kgo.SeedBrokers(broker.ListenAddrs()...), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+
+	for i := range 20 {
+		r := &kgo.Record{Topic: "orders", Key: fmt.Append(nil, i)}
+		r.Partition, _ = earlier.Partition(r.Key, 8)
+		if err := client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	to := takeover{auto(t), t, broker}
+	to.set("ROUTER_TOPIC=orders KAFKA_BROKERS=" + broker.ListenAddrs()[0] + " " + settings)
+	return to
+}
+
+func (to takeover) set(settings string) {
+	for setting := range strings.FieldsSeq(settings) {
+		name, value, _ := strings.Cut(setting, "=")
+		to.Setenv(name, value)
+	}
+}
+
+// insert adds a row of order "a". The times are SQL.
+func (to takeover) insert(payload int, created, published string) {
+	to.DB.Exec(to.t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, created_at, published_at)
+		VALUES ('Order', 'a', 'created', '%d', %s, %s)`, payload, created, published))
+}
+
+func (to takeover) write(payload int) { to.insert(payload, "now()", "NULL") }
+
+// expectPublished waits for the last of the payloads, and requires that the relay has sent just those.
+func (to takeover) expectPublished(want ...string) {
+	to.t.Helper()
+	client, err := kgo.NewClient(kgo.SeedBrokers(to.broker.ListenAddrs()...), kgo.ConsumeTopics("orders"))
+	if err != nil {
+		to.t.Fatal(err)
+	}
+	defer client.Close()
+
+	var got []string
+	for ctx := fixture.Within(to.t, fixture.Limit); ctx.Err() == nil && !slices.Contains(got, want[len(want)-1]); {
+		client.PollFetches(ctx).EachRecord(func(r *kgo.Record) {
+			if len(r.Value) > 0 {
+				got = append(got, string(r.Value))
+			}
+		})
+	}
+	if !slices.Equal(got, want) {
+		to.t.Errorf("the relay has published %v, want %v", got, want)
+	}
+}
+
+// refusal returns the error with which a relay exits.
+func (to takeover) refusal(texts ...string) string {
+	to.t.Helper()
+	text := fmt.Sprint(to.Relay(to.t).Wait(to.t))
+	fixture.Contains(to.t, text, texts...)
+	return text
+}
+
+func (to takeover) runPrintedSQL(message string) {
+	for part, isSQL := range postgres.SplitSQL(message) {
+		if isSQL {
+			to.DB.Exec(to.t, part)
+		}
+	}
+}
+
+func (to takeover) command(args ...string) string {
+	to.t.Helper()
+	c := fixture.Command(to.t, to.Environ(), args...)
+	if c.Code(to.t) != 0 {
+		to.t.Fatalf("walrelay %v: %s", args, c.Log())
+	}
+	return c.Log()
+}
+
+func TestEventsSurviveTheWaitForThePartitioner(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{
+		"RELAY_EXISTING_ROWS=skip", "RELAY_EXISTING_ROWS=skip RELAY_MODE=wal", "RELAY_EXISTING_ROWS=skip RELAY_MODE=polling",
+		"RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal",
+	} {
+		t.Run(settings, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.CRC32, settings)
+			to.write(1)
+			waiting := to.Relay(t)
+			waiting.Await(t, "KAFKA_PARTITIONER=crc32")
+			to.write(2)
+			waiting.Stop(t)
+
+			to.set("KAFKA_PARTITIONER=crc32")
+			to.Relay(t).Ready(t)
+			to.write(3)
+			to.expectPublished("2", "3")
+		})
+	}
+}
+
+func TestEventsSurviveTheWaitAfterAPause(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.CRC32, "RELAY_EXISTING_ROWS=skip")
+	to.command("pause", "--wait", "0s")
+	waiting := to.Relay(t)
+	waiting.Await(t, "this paused relay would wait after resume")
+	to.write(1)
+	if got := to.DB.Text(t, pendingPayloads); got != "1" {
+		t.Errorf("during the pause, %q is pending", got)
+	}
+
+	to.command("resume", "--wait", "0s")
+	fixture.Await(t, "the relay waits", func() bool { return strings.Contains(waiting.Log(), "not publishing") })
+	to.write(2)
+	waiting.Stop(t)
+
+	to.set("KAFKA_PARTITIONER=crc32")
+	to.Relay(t).Ready(t)
+	to.write(3)
+	to.expectPublished("2", "3")
+}
+
+// The relay must still compare the partitioner once Kafka answers, and must not count the new events as a backlog.
+func TestFirstStartWhileKafkaIsDown(t *testing.T) {
+	t.Parallel()
+	for existing, want := range map[string]string{"skip": "10001", "auto": "10002"} {
+		t.Run(existing, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.CRC32, "RELAY_EXISTING_ROWS="+existing)
+			to.insert(1, "now()", "now()")
+			to.write(2)
+
+			var down atomic.Bool
+			down.Store(true)
+			to.broker.ControlKey(int16(kmsg.Metadata), func(kmsg.Request) (kmsg.Response, error, bool) {
+				to.broker.KeepControl()
+				return nil, io.EOF, down.Load()
+			})
+
+			r := to.Relay(t)
+			r.Await(t, "reason=kafka_session")
+			to.DB.Exec(t, largeBacklog)
+			down.Store(false)
+			r.Await(t, "KAFKA_PARTITIONER=crc32")
+			if got := to.DB.Text(t, "SELECT count(*) FROM outbox WHERE published_at IS NULL"); got != want {
+				t.Errorf("%s rows are pending, want %s", got, want)
+			}
+		})
+	}
+}
+
+func TestSlowSampleDoesNotStopTheFirstStart(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "")
+	to.broker.ControlKey(int16(kmsg.Fetch), func(kmsg.Request) (kmsg.Response, error, bool) {
+		to.broker.KeepControl()
+		return nil, nil, true // no response
+	})
+
+	to.insert(1, "now()", "now()")
+	to.write(2)
+	to.Relay(t).Await(t, "the partitioner was not compared")
+	to.Settled(t)
+}
+
+func TestAbandonedTrial(t *testing.T) {
+	t.Parallel()
+	for _, mode := range []string{"auto", "wal"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.CRC32, "RELAY_EXISTING_ROWS=skip RELAY_MODE="+mode)
+			waiting := to.Relay(t)
+			waiting.Await(t, "KAFKA_PARTITIONER=crc32")
+			waiting.Stop(t)
+
+			to.DB.Exec(t, largeBacklog)
+			to.DB.Exec(t, ageTheState)
+			to.set("KAFKA_PARTITIONER=crc32")
+			to.refusal("more than 10000 unpublished rows")
+			to.runPrintedSQL(to.refusal("skip applies only once", "RELAY_EXISTING_ROWS=publish", "walrelay slot drop"))
+			if mode == "wal" {
+				to.command("slot", "drop", "--yes")
+			}
+
+			// A small backlog is published, although skip is still set.
+			to.write(1)
+			to.Relay(t)
+			to.expectPublished("1")
+		})
+	}
+}
+
+func TestTrialIsNotAbandoned(t *testing.T) {
+	t.Parallel()
+	for name, first := range map[string]func(takeover){
+		"after an event was published": func(to takeover) {
+			to.write(1)
+			r := to.Relay(to.t)
+			to.Settled(to.t)
+			r.Stop(to.t)
+			to.DB.Exec(to.t, ageTheState)
+		},
+		"while a relay runs": func(to takeover) {
+			to.Relay(to.t).Ready(to.t).Stop(to.t)
+			to.DB.Exec(to.t, "UPDATE walrelay_state SET updated_at = now() - interval '50 minutes'")
+			r := to.Relay(to.t)
+			to.DB.Eventually(fixture.Within(to.t, fixture.Limit), to.t, "t",
+				"SELECT updated_at > now() - interval '10 minutes' FROM walrelay_state WHERE shard = "+staterow.Trial)
+			r.Stop(to.t)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.Murmur2, "RELAY_MODE=polling")
+			first(to)
+			to.DB.Exec(t, largeBacklog)
+			to.Relay(t)
+			to.Settled(t)
+		})
+	}
+}
+
+func TestFirstStartAsksForTheEarlierPublishersTopics(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{"", "RELAY_EXISTING_ROWS=skip", "RELAY_EXISTING_ROWS=publish RELAY_MODE=wal", "RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal"} {
+		t.Run(settings, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.Murmur2, settings+" ROUTER_TOPIC=")
+			to.insert(1, "now()", "now()")
+			to.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', 'b', 'paid' FROM generate_series(1, 200)")
+
+			to.refusal("another publisher has marked rows", "("+to.Service+".order.created)", "set ROUTER_TOPIC={service}.{aggregate}.{event}")
+			left := to.DB.Text(t, "SELECT (SELECT count(*) FROM walrelay_state) || ' ' || count(*) FROM outbox WHERE published_at IS NULL")
+			if left != "0 200" {
+				t.Errorf("the numbers of state rows and of pending rows are %s", left)
+			}
+
+			to.set("ROUTER_TOPIC={service}.{aggregate}.{event}")
+			to.Relay(t).Ready(t)
+		})
+	}
+}
+
+func TestFirstStartNeedsNoTopic(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ settings, sql string }{
+		"the default topic exists": {settings: "ROUTER_FORMAT=debezium"},
+		"the rows name topics":     {sql: "ALTER TABLE outbox ADD IF NOT EXISTS topic text; UPDATE outbox SET topic = 'gone'"},
+		"a map names topics":       {settings: "ROUTER_TOPIC_MAP=Invoice=invoices"},
+		"the rows are drafts": {
+			"OUTBOX_PENDING=status=NEW,published_at", "ALTER TABLE outbox ADD status text DEFAULT 'DRAFT'; UPDATE outbox SET published_at = NULL"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.Murmur2, c.settings+" ROUTER_TOPIC= RELAY_MODE=polling")
+			if err := to.broker.CreateTopic("outbox.event.Order", 1, nil); err != nil {
+				t.Fatal(err)
+			}
+			to.insert(1, "now()", "now()")
+			to.DB.Exec(t, c.sql)
+			to.Relay(t).Ready(t)
+		})
+	}
+}
+
+// The event is written while the relay asks Kafka for the default topic, which exists.
+func TestSkipPrecedesTheSearchForTopics(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "RELAY_EXISTING_ROWS=skip RELAY_MODE=polling ROUTER_TOPIC= ROUTER_SERVICE=shop")
+	if err := to.broker.CreateTopic("shop.order.created", 1, nil); err != nil {
+		t.Fatal(err)
+	}
+	to.insert(1, "now()", "now()")
+	to.write(2)
+
+	to.broker.ControlKey(int16(kmsg.Metadata), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		if len(r.(*kmsg.MetadataRequest).Topics) > 0 {
+			to.broker.DropControl()
+			to.write(3)
+		}
+		return nil, nil, false
+	})
+
+	r := to.Relay(t).Ready(t)
+	to.Settled(t)
+	fixture.Contains(t, r.Log(), `not sent to Kafka" rows=1`)
+	fixture.Await(t, "one event is published", func() bool { return r.Metric(t, "walrelay_rows_settled_total") == 1 })
+}
+
+func TestFirstStartRefusesOvertakenRows(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "")
+	to.insert(1, "now() - interval '30 days'", "NULL")
+	to.insert(2, "now() - interval '2 days 30 minutes'", "NULL") // a retry can be that late
+	to.insert(3, "now() - interval '2 days'", "now()")
+	to.insert(4, "now() - interval '1 day'", "NULL")
+
+	// These are as old as the first, but their keys have no newer event.
+	to.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, created_at, published_at) VALUES
+		('Customer', 'a', 'created', now() - interval '30 days', NULL), ('Order', 'b', 'created', now() - interval '30 days', NULL),
+		('Order', '', 'created', now() - interval '30 days', NULL), ('Order', '', 'created', now(), now())`)
+
+	findings := to.Doctor(t)
+	i := slices.IndexFunc(findings, func(f fixture.Finding) bool { return f.Status == "fail" && f.Check == "rows" })
+	if i < 0 {
+		t.Fatalf("doctor does not fail: %v", findings)
+	}
+	fixture.Contains(t, fmt.Sprint(findings[i]), "1 of them would follow newer events", "UPDATE")
+
+	to.runPrintedSQL(to.refusal("6 unpublished rows", "1 of them would follow newer events", "RELAY_EXISTING_ROWS=publish"))
+	to.Relay(t).Await(t, "5 unpublished rows")
+	to.expectPublished("2", "4")
+}
