@@ -96,9 +96,7 @@ func load(environ, optional []string, unknown Problems, warnings []string) (cfg 
 
 	cfg.Kafka = cfg.Kafka.ResolveSchemes()
 	problems = append(problems, validate(&cfg)...)
-	literals, comments := checkLiterals(environ)
-	problems = slices.Concat(problems, literals, unknown)
-	warnings = append(warnings, comments...)
+	problems = slices.Concat(problems, checkLiterals(environ), unknown)
 	if len(problems) > 0 {
 		return cfg, warnings, redactPasswords(problems, vars)
 	}

@@ -9,27 +9,36 @@ import (
 )
 
 var (
-	trailingComment = regexp.MustCompile(`\s#(\D|$)`)
-	wildcard        = regexp.MustCompile(`(^|\.)\*|\*($|\.)`)
+	// comment allows a name such as "Outbox #2".
+	comment = regexp.MustCompile(`^#|\s#(\D|$)`)
+	// regexComment is stricter, because # is ordinary in a regular expression, as in [^ #]+.
+	regexComment = regexp.MustCompile(`(^|\s)#+(\s|$)|\s#[\pL\s]+$`)
+	quotedStatus = regexp.MustCompile(`="[^"]*"`)
+	wildcard     = regexp.MustCompile(`(^|\.)\*|\*($|\.)`)
 )
 
 // checkLiterals finds comments and wildcards that would be taken literally: Docker and systemd keep
-// a trailing comment as part of the value. Values that arrive in quotes are exempt.
-func checkLiterals(environ []string) (problems Problems, warnings []string) {
-	const literal = "if the table really has this name, include single quotes in the value"
+// a trailing comment as part of the value. Secrets, and values that arrive in quotes, are exempt.
+func checkLiterals(environ []string) (problems Problems) {
 	raw := env.ToMap(environ)
 	for _, s := range Settings() {
 		value := strings.TrimSpace(raw[s.Name])
 		switch {
 		case s.Secret || !strings.EqualFold(s.normalise(value), value):
+		case hasComment(s.Name, value):
+			problems = append(problems, fmt.Errorf("%s ends in a # comment, which Docker and systemd keep as part of the value: "+
+				"move it to its own line (if the # belongs to the value, include single quotes in the value)", s.Name))
 		case s.Name == "OUTBOX_TABLE" && wildcard.MatchString(value):
-			problems = append(problems,
-				fmt.Errorf("%s: %q looks like a pattern, but a relay serves one table: write schema.table, or use OUTBOX_TABLES for several (%s)", s.Name, value, literal))
-		case s.Name == "OUTBOX_TABLE" && trailingComment.MatchString(value):
-			problems = append(problems, fmt.Errorf("%s: %q ends in a comment: move it to its own line (%s)", s.Name, value, literal))
-		case trailingComment.MatchString(value):
-			warnings = append(warnings, s.Name+" seems to end in a # comment, which is read as part of the value: move it to its own line")
+			problems = append(problems, fmt.Errorf("%s: %q looks like a pattern, but a relay serves one table: write schema.table, or use OUTBOX_TABLES "+
+				"for several (if the table really has this name, include single quotes in the value)", s.Name, value))
 		}
 	}
-	return problems, warnings
+	return problems
+}
+
+func hasComment(name, value string) bool {
+	if strings.HasSuffix(name, "_REGEX") {
+		return regexComment.MatchString(value)
+	}
+	return comment.MatchString(quotedStatus.ReplaceAllString(value, "="))
 }

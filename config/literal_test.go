@@ -11,9 +11,26 @@ func TestCommentsAndWildcards(t *testing.T) {
 			t.Errorf("%s: %v", table, err)
 		}
 	}
-	_, warnings, err := Load(minimalEnv("OUTBOX_PENDING=status=NEW # checked"))
-	if err != nil || len(warnings) != 1 || !strings.HasPrefix(warnings[0], "OUTBOX_PENDING") {
-		t.Errorf("warnings %q, error %v", warnings, err)
+}
+
+func TestCommentInAValueIsRefused(t *testing.T) {
+	for _, variable := range []string{
+		"OUTBOX_PENDING=status=NEW # checked", "OUTBOX_PENDING=status=NEW\t#checked", `OUTBOX_PENDING=status="NEW" # "checked"`, "ROUTER_SERVICE= # the default",
+		"ROUTER_SERVICE=#default", "ROUTER_SERVICE='shop' # 2 teams", "ROUTER_TOPIC_REGEX=(.*)  # all", "ROUTER_TOPIC_REGEX=# none", "ROUTER_TOPIC_REGEX=(.*) #all",
+	} {
+		name, _, _ := strings.Cut(variable, "=")
+		if _, _, err := Load(minimalEnv(variable)); err == nil || !strings.Contains(err.Error(), name+" ends in a # comment") {
+			t.Errorf("%s: got %v", variable, err)
+		}
+	}
+
+	for _, variable := range []string{
+		"KAFKA_SASL_PASSWORD=#a # b", "ROUTER_TOPIC_REGEX=([^ #]+) #(.*)", "ROUTER_TOPIC_REGEX=#(.*)", "ROUTER_SOURCE=/shop#orders",
+		`OUTBOX_PENDING=status="on # hold"`, "ROUTER_HEADERS='channel=a # b'",
+	} {
+		if problems := checkLiterals([]string{variable}); len(problems) > 0 {
+			t.Errorf("%s: got %v", variable, problems)
+		}
 	}
 }
 
