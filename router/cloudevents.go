@@ -57,9 +57,9 @@ func (c *cloudEvents) write(rec *Record, ev *outbox.Event, fields []field) error
 		return err
 	}
 
-	for _, h := range rec.Headers {
-		if strings.HasPrefix(h.Key, "ce_") || strings.EqualFold(h.Key, "content-type") {
-			return unroutable("headers column has the entry %s, which is reserved in CloudEvents: remove it", clip(h.Key))
+	for i, h := range rec.Headers {
+		if strings.HasPrefix(h.Key, "ce_") || strings.EqualFold(h.Key, "content-type") { // consumers would take it for an attribute
+			rec.renameWriterHeader(i)
 		}
 	}
 

@@ -158,12 +158,33 @@ func TestCloudEvents(t *testing.T) {
 	}
 }
 
+func TestCloudEventsRenameAWritersHeaders(t *testing.T) {
+	for format, contentType := range map[string]string{formatBinary: "text/plain", formatStructured: "application/cloudevents+json; charset=UTF-8"} {
+		r := newRouter(t, Config{Service: "shop", Topic: "events", Format: format})
+		ev := outbox.Event{IDText: []byte("7"), EventType: []byte("x"), Payload: []byte("a"),
+			Headers: []byte(`{"content-type": "b", "Content-Type": "c", "ce_id": "d"}`)}
+		var rec Record
+		if err := r.Route(&ev, &rec); err != nil {
+			t.Fatal(err)
+		}
+
+		var got []string
+		for _, h := range rec.Headers {
+			if !strings.HasPrefix(h.Key, "ce_") || string(h.Value) == "d" {
+				got = append(got, h.Key+"="+string(h.Value))
+			}
+		}
+		if want := "writer_content-type=b writer_Content-Type=c writer_ce_id=d content-type=" + contentType; strings.Join(got, " ") != want {
+			t.Errorf("%s: got %q, want %s", format, got, want)
+		}
+	}
+}
+
 func TestCloudEventsNeedAType(t *testing.T) {
 	r := newRouter(t, Config{Service: "shop", Topic: "events", Format: formatBinary, Source: "https://shop.example/orders"})
 	for _, c := range []struct{ event, headers, reason string }{
 		{"", "", "event type is NULL or empty, and a CloudEvent needs one"},
-		{"x", `{"ce_id": "1"}`, `headers column has the entry "ce_id", which is reserved`},
-		{"x", `{"Content-Type": "a"}`, `the entry "Content-Type"`},
+		{"x", `[1]`, "headers column is not a JSON object"},
 		{"x", "", ""},
 	} {
 		ev := outbox.Event{IDText: []byte("7"), EventType: []byte(c.event)}

@@ -53,13 +53,17 @@ func (rec *Record) addWriterHeaders(column []byte) error {
 	for i := own; i < len(rec.Headers); i++ {
 		name := rec.Headers[i].Key
 		if identity.Reserved(name) || slices.ContainsFunc(rec.Headers[:own], func(h Header) bool { return h.Key == name }) {
-			start := len(rec.buf)
-			rec.buf = append(append(rec.buf, identity.WriterPrefix...), name...)
-			rec.Headers[i].Key = rec.sinceString(start)
+			rec.renameWriterHeader(i)
 		}
 	}
 
 	return nil
+}
+
+func (rec *Record) renameWriterHeader(i int) {
+	start := len(rec.buf)
+	rec.buf = append(append(rec.buf, identity.WriterPrefix...), rec.Headers[i].Key...)
+	rec.Headers[i].Key = rec.sinceString(start)
 }
 
 // escapeURI percent-encodes the bytes that RFC 3986 does not allow in a URI reference. A valid
