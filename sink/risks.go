@@ -109,7 +109,7 @@ func (t *topic) warnIfExpired(at, now time.Time, log *slog.Logger) {
 	log.Warn("a row's timestamp is older than its topic's retention: kafka may delete the event before it is consumed",
 		"topic", t.name, "timestamp", at.UTC(), "retention", period,
 		"remedy", "unset ROUTER_TIMESTAMP, raise the topic's retention.ms, or set its message.timestamp.type to LogAppendTime; "+
-			"then republish deleted events with walrelay's replay command")
+			"then insert the deleted events again, or, only with RELAY_AFTER_PUBLISH=mark, replay them")
 }
 
 // countRisk returns the number of topics that have the risk.
