@@ -13,7 +13,9 @@ import (
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
+	"walrelay/postgres/table"
 )
 
 // Limits on the sample: rows per table, and characters per value.
@@ -117,6 +119,24 @@ func describe(ctx context.Context, conn *pgx.Conn, name outbox.Table) ([]guess.T
 	}
 
 	return all, nil
+}
+
+// otherSlotSQL finds a logical slot, other than a relay's, that may stream table $1. A slot does not record its
+// publications, so any publication of the table counts, except a relay's. Other plugins than pgoutput need none.
+var otherSlotSQL = `/* walrelay:inspect-slots */
+SELECT coalesce(min(slot_name::text), '') FROM pg_replication_slots
+WHERE database = current_database() AND slot_name NOT LIKE 'walrelay%' AND slot_name <> $2 AND (plugin <> 'pgoutput' OR EXISTS (
+  SELECT FROM pg_publication_tables WHERE pubname NOT LIKE 'walrelay%' AND pubname <> $3 AND (schemaname, tablename) IN (
+    SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE c.oid = ANY (` + table.TreeSQL("to_regclass($1)::oid") + `))))`
+
+// findOtherSlot sets t.OtherSlot.
+func findOtherSlot(ctx context.Context, conn *pgx.Conn, t *guess.Table) error {
+	err := conn.QueryRow(ctx, otherSlotSQL, t.Name.SQL(), t.Given["REPLICATION_SLOT"], t.Given["REPLICATION_PUBLICATION"]).Scan(&t.OtherSlot)
+	if err != nil && !postgres.IsPermissionDenied(err) {
+		return fmt.Errorf("look for other slots: %w", err)
+	}
+	return nil
 }
 
 // sample reads up to sampleRows rows and records their values in each column's Seen.

@@ -43,7 +43,8 @@ A mark can be a time, a status, a flag such as Y or 1, or a soft deletion such a
 cannot write a time as a number, so for such a column a constant is suggested. If rows with a numeric
 status are unknown, set OUTBOX_PENDING and OUTBOX_PUBLISHED, and run the command again. The time zone
 of a timestamp column is estimated from the newest 100 rows, and one west of the database's shows only
-once rows are published.`,
+once rows are published. If another program's slot streams the table, the mark is only suggested,
+because the column may belong to a consumer.`,
 		Example: `  walrelay inspect
   walrelay inspect shop.events
   walrelay inspect shop.events --env > relay.env`,

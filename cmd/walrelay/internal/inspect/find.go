@@ -161,6 +161,9 @@ func inspectTable(ctx context.Context, conn *pgx.Conn, input string, environ []s
 		if err := sample(ctx, conn, &t); err != nil {
 			return nil, explainDenied(ctx, conn, name, err)
 		}
+		if err := findOtherSlot(ctx, conn, &t); err != nil {
+			return nil, err
+		}
 	}
 
 	r := &Report{Name: name.String(), Guess: guess.Of(t)}

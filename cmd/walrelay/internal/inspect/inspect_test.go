@@ -21,6 +21,43 @@ INSERT INTO "Shop"."Order Events" ("Event Type", "aggregate-id", "select", "Stat
 	`VALUES ('made', '1', '{"a": 1}', DEFAULT, now() - interval '3 days'), ('made', '2', '{}', DEFAULT, now()),
 	('made', '3', '{}', 'SENT', now())`
 
+func TestMarkOfAStreamedTableIsAQuestion(t *testing.T) {
+	db := harness.Postgres(t).Database(t)
+	db.Exec(t, `CREATE TABLE flagged (id serial PRIMARY KEY, payload jsonb, is_acknowledged boolean);
+		CREATE TABLE timed (id serial PRIMARY KEY, payload jsonb, published_at timestamptz) PARTITION BY RANGE (id);
+		CREATE TABLE timed_1 PARTITION OF timed DEFAULT;
+		CREATE TABLE polled (id serial PRIMARY KEY, payload jsonb, sent_at timestamptz);
+		CREATE PUBLICATION connector FOR TABLE flagged, timed; CREATE PUBLICATION walrelay FOR TABLE polled`)
+
+	expect := func(table, want string) {
+		t.Helper()
+		r, err := inspectTable(t.Context(), db.Connect(t), table, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		var got []string
+		for _, s := range r.Settings {
+			if strings.Contains(s.Question, "streams this table") {
+				got = append(got, "ask "+s.Value)
+			} else if strings.Contains(s.Name, "PUBLISHED") || s.Name == "OUTBOX_PENDING" {
+				got = append(got, s.Value)
+			}
+		}
+		if strings.Join(got, "; ") != want {
+			t.Errorf("%s: got %q, want %s", table, got, want)
+		}
+	}
+
+	expect("flagged", "-; is_acknowledged=false,is_acknowledged; is_acknowledged=true")
+	db.Exec(t, "SELECT pg_create_logical_replication_slot('connector_' || md5(current_database()), 'pgoutput')")
+	defer db.Exec(t, "SELECT pg_drop_replication_slot('connector_' || md5(current_database()))")
+
+	expect("flagged", "-; ask is_acknowledged=false,is_acknowledged; ask is_acknowledged=true")
+	expect("timed", "-; ask published_at")
+	expect("polled", "sent_at")
+}
+
 func TestNamesThatNeedQuoting(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
 	db.Exec(t, awkward)

@@ -46,8 +46,32 @@ func (g *guesser) settings() {
 	g.askForKey()
 	g.askForFields()
 	g.result.Settings = append(g.result.Settings, states...)
+	g.confirmMark()
 	g.askForTopic()
 	g.askForHeaders()
+}
+
+// confirmMark turns the settings of the mark into questions if another program streams the table. Such a
+// publisher needs no mark, so the column may be that of a consumer, which skips the rows that have it set.
+func (g *guesser) confirmMark() {
+	if g.table.OtherSlot == "" || len(g.result.StateColumns) == 0 {
+		return
+	}
+
+	question := fmt.Sprintf("Slot %s streams this table, so a consumer may own %s. Use this only if the relay may write there; "+
+		"otherwise set RELAY_AFTER_PUBLISH=keep and RELAY_MODE=wal.", g.table.OtherSlot, strings.Join(g.result.StateColumns, " and "))
+	for i, s := range g.result.Settings {
+		if s.Name == "OUTBOX_PENDING" || s.Name == "OUTBOX_PUBLISHED" {
+			g.result.Settings[i].Question = strings.TrimSpace(question + " " + s.Question)
+		}
+	}
+
+	if column := g.result.PublishedColumn; column != "" {
+		name := PublishedAt.variable()
+		g.result.Settings = slices.DeleteFunc(g.result.Settings, func(s Setting) bool { return s.Name == name })
+		g.set(name, "-") // the default would use a column named published_at
+		g.ask(question, name, column)
+	}
 }
 
 // askForTopic suggests a library's format or a topic template, unless every row has a topic.

@@ -20,6 +20,8 @@ type Table struct {
 	Indexes []Index
 	Checks  []string // multi-column CHECK constraints
 
+	OtherSlot string // a slot through which another program may stream the table
+
 	Given map[string]string // the user's settings, by variable
 }
 
