@@ -11,7 +11,7 @@ import (
 const maxPageRows = 291
 
 // RecentRowsSQL returns a query for the select list of the newest rows, newest first, at a cost that does
-// not depend on the size of the table. The list refers to a row as l.
+// not depend on the size of the table. The list refers to a row as l, and may use xmin, xmax, cmin and ctid.
 //
 // Only indexed integer ids show which rows are the newest. Otherwise the query searches the given number of
 // pages, unless it would have to do that in every partition.
@@ -34,7 +34,7 @@ func (o *Outbox) lastPagesSQL(info Info, list string, rows, pages int) string {
 	return fmt.Sprintf(`SELECT %s FROM (
   WITH walrelay_tail (part, pages) AS (
     SELECT part, size / current_setting('block_size')::bigint FROM unnest(%s) part, pg_relation_size(part) size WHERE size > 0 ORDER BY part DESC LIMIT 1)
-  SELECT *, xmin, ctid AS walrelay_ctid FROM %s WHERE tableoid = (SELECT part FROM walrelay_tail)
+  SELECT *, xmin, xmax, cmin, ctid, ctid AS walrelay_ctid FROM %s WHERE tableoid = (SELECT part FROM walrelay_tail)
     AND ctid >= (SELECT format('(%%s,0)', greatest(0, pages - %d))::tid FROM walrelay_tail)
     AND ctid < (SELECT format('(%%s,0)', pages)::tid FROM walrelay_tail) LIMIT %d) l
   ORDER BY %s LIMIT %d`, list, TreeSQL(fmt.Sprintf("%d::oid", info.TableOID)), o.Table.SQL(), pages, pages*maxPageRows, o.newestFirstSQL(info), rows)

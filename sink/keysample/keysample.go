@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// sampledOffsets is how many of the latest offsets of each partition are read.
-	sampledOffsets = 50
+	// Offsets is how many of the latest offsets of each partition make a Sample.
+	Offsets = 50
 
 	// A partitioner fits randomly placed keys once in partitions^keys topics. Such a fit proves nothing below these odds.
 	minOdds = 200
@@ -139,7 +139,7 @@ func FindOther(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []s
 		return "", "", nil
 	}
 
-	err = ReadLatest(ctx, client, readable, func(r *kgo.Record) { samples[r.Topic].Add(r) })
+	err = ReadLatest(ctx, client, readable, Offsets, func(r *kgo.Record) { samples[r.Topic].Add(r) })
 	if err != nil {
 		return "", "", fmt.Errorf("%w: %w", ErrUnread, err)
 	}
@@ -154,8 +154,8 @@ func FindOther(ctx context.Context, cfg sink.Config, extra []kgo.Opt, topics []s
 	return "", "", nil
 }
 
-// ReadLatest reads the end of every partition, without a consumer group.
-func ReadLatest(ctx context.Context, client *kgo.Client, topics []string, visit func(*kgo.Record)) error {
+// ReadLatest reads that many offsets at the end of every partition, without a consumer group.
+func ReadLatest(ctx context.Context, client *kgo.Client, topics []string, offsets int64, visit func(*kgo.Record)) error {
 	admin := kadm.NewClient(client)
 	starts, startErr := admin.ListStartOffsets(ctx, topics...)
 	ends, endErr := admin.ListEndOffsets(ctx, topics...)
@@ -167,7 +167,7 @@ func ReadLatest(ctx context.Context, client *kgo.Client, topics []string, visit 
 	unread := 0
 	for _, name := range topics {
 		for partition, end := range ends[name] {
-			start := max(starts[name][partition].Offset, end.Offset-sampledOffsets)
+			start := max(starts[name][partition].Offset, end.Offset-offsets)
 			if start >= end.Offset {
 				continue
 			}

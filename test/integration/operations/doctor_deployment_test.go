@@ -101,7 +101,10 @@ func (c *deployment) runDoctor(t *testing.T, more map[string]string) (bad []find
 	}
 
 	// The minor version of the test server is not part of a deployment, and no test can upgrade it.
-	return slices.DeleteFunc(bad, func(f finding) bool { return strings.HasPrefix(f.line, "warn  version") }), out
+	// The published row is there for the test of writes, and nothing has sent it.
+	return slices.DeleteFunc(bad, func(f finding) bool {
+		return strings.HasPrefix(f.line, "warn  version") || strings.HasPrefix(f.line, "warn  records")
+	}), out
 }
 
 var step = regexp.MustCompile(`^(psql>|\$|set|do|then) +(.*)$`)

@@ -84,7 +84,7 @@ func TestSampleOfUnreadableRows(t *testing.T) {
 	}
 }
 
-// Only rows that the relay has yet to publish matter. With keep, the newest row stands for them.
+// Published rows count too, because none is pending before a cutover or a change of settings.
 func TestRowsThatHaveATopicButCannotBePublished(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
@@ -92,9 +92,7 @@ func TestRowsThatHaveATopicButCannotBePublished(t *testing.T) {
 	const null, headers = `column "aggregate_id" is NULL`, "not a JSON object"
 	f.DB.Exec(t, "ALTER TABLE outbox ALTER aggregate_id DROP NOT NULL, DROP CONSTRAINT outbox_headers_check")
 	f.DB.Exec(t, insert+"('Order', NULL, 'Created', NULL, now()), ('Order', '1', 'Created', NULL, NULL)")
-	if findings := f.Doctor(t); warns(findings, null) {
-		t.Errorf("for a published row: %+v", findings)
-	}
+	fixture.Contains(t, warning(t, f.Doctor(t), null).Text, "as in row 1,")
 
 	f.DB.Exec(t, insert+"('Order', '1', 'Created', '[1]', NULL), ('Order', NULL, 'Created', NULL, NULL)")
 	findings := f.Doctor(t)
@@ -102,7 +100,7 @@ func TestRowsThatHaveATopicButCannotBePublished(t *testing.T) {
 	warning(t, findings, headers)
 
 	findings = fixture.Doctor(t, append(f.Environ(), "RELAY_AFTER_PUBLISH=keep", "RELAY_MODE=wal"))
-	if !warns(findings, null) || warns(findings, headers) {
+	if !warns(findings, null) || !warns(findings, headers) {
 		t.Errorf("with keep: %+v", findings)
 	}
 

@@ -2,9 +2,11 @@ package operations
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/sink"
@@ -40,7 +42,7 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 
 	produce(&kgo.Record{Key: []byte("other"), Value: []byte(`{"envelope": 1}`), Headers: []kgo.RecordHeader{{Key: "unrelated"}}})
 	produce(&kgo.Record{Key: []byte("ambiguous"), Value: []byte(`{}`), Headers: []kgo.RecordHeader{{Key: "unrelated"}}})
-	expectFinding(t, f, "skip", "records", "nothing was compared")
+	expectFinding(t, f, "warn", "records", "has the value of these published rows")
 
 	for n := 1; n <= 6; n++ {
 		produce(&kgo.Record{
@@ -58,14 +60,70 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 		t.Errorf("doctor prints a payload, a token, or the header of an unpaired record: %s", all)
 	}
 
-	key := warning(t, findings, "6 of 6")
+	key := warning(t, findings, `another key`)
+	fixture.Contains(t, key.Text, `6 recent events of "shop.Created0", "shop.Created1"`)
+	warning(t, findings, `omit the header "token"`)
 	headers := warning(t, findings, `"__TypeId__"`)
 	fixture.Contains(t, fmt.Sprint(key.Fix), "OUTBOX_COLUMN_PARTITION_KEY=id")
-	fixture.Contains(t, fmt.Sprint(headers.Fix), "origin=shop,__TypeId__={event_type},content-type=application/json,tenant={context.tenant}", `"token"`)
+	fixture.Contains(t, fmt.Sprint(headers.Fix), "origin=shop,__TypeId__={event_type},content-type=application/json,tenant={context.tenant}")
 	applyFix(t, f, key)
 	applyFix(t, f, headers)
 	f.Setenv("ROUTER_HEADERS", f.Config(t).Router.Headers+",token=secret")
 	expectFinding(t, f, "ok", "records", "6 recent records")
+}
+
+// Each event type differs from the worker's records in another way, and more than a short tail of the topic has to be read.
+func TestDoctorRehearsesTheCutover(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	topic := f.Kafka.Topic(t, 1)
+	client := f.Kafka.Client(t)
+	f.Setenv("ROUTER_TOPIC", topic)
+	f.Setenv("ROUTER_TOPIC_MAP", "order.renamed="+topic+"-v2")
+	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, headers, published_at)
+		SELECT 'Order', n, coalesce((ARRAY['Decoded', 'Listed', 'Skipped', 'Renamed'])[n], 'Equal'), jsonb_build_object('n', n),
+		       jsonb_build_object('tenant', CASE n WHEN 2 THEN '["north"]' ELSE '"north"' END::jsonb, 'traceparent', 'a'), now()
+		FROM generate_series(1, 200) n`)
+
+	var records []*kgo.Record
+	for n := 1; n <= 200; n++ {
+		records = append(records, &kgo.Record{Topic: topic, Key: fmt.Append(nil, n), Value: fmt.Appendf(nil, `{"n":%d}`, n),
+			Headers: []kgo.RecordHeader{{Key: "tenant", Value: []byte("north")}, {Key: "traceparent", Value: []byte("b")}, {Key: "X-B3-SpanId"}}})
+	}
+	records[0].Value = []byte("confidential")
+	if err := client.ProduceSync(t.Context(), slices.Delete(records, 2, 3)...).FirstErr(); err != nil {
+		t.Fatal(err)
+	}
+
+	findings := f.Doctor(t)
+	fixture.Contains(t, warning(t, findings, "another value than").Text, `1 recent event of "Decoded", such as row 1 (`)
+	fixture.Contains(t, warning(t, findings, `another value in the header "tenant"`).Text, `1 recent event of "Listed"`)
+	fixture.Contains(t, warning(t, findings, "no record on "+topic+" has").Text, `1 recent event of "Skipped"`)
+	fixture.Contains(t, fmt.Sprint(warning(t, findings, `"Renamed"`).Fix), "Order.Renamed="+topic+" to ROUTER_TOPIC_MAP")
+	if all := fmt.Sprint(findings); strings.Contains(all, "confidential") || strings.Contains(all, "north") || strings.Contains(all, "Equal") {
+		t.Errorf("doctor prints a value, or reports the equal records: %s", all)
+	}
+	fixture.Contains(t, f.Walrelay(t, 0, "doctor", "--show-values"), "confidential")
+
+	// The records that Kafka has removed are no findings.
+	var removed kadm.Offsets
+	for _, offset := range []int64{100, 199} {
+		removed.AddOffset(topic, 0, offset, -1)
+		if _, err := kadm.NewClient(client).DeleteRecords(t.Context(), removed); err != nil {
+			t.Fatal(err)
+		}
+		silent(t, fixture.Doctor(t, append(f.Environ(), "ROUTER_TOPIC_MAP=")), "records")
+	}
+}
+
+// The relay would create a topic whose name nearly matches that of the worker's.
+func TestDoctorNamesASimilarTopic(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	topic := f.Kafka.Topic(t, 1)
+	f.Setenv("ROUTER_TOPIC", "prod."+strings.ToUpper(topic))
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) VALUES ('Order', '1', 'Created', '1', now())")
+	warning(t, f.Doctor(t), "but topic "+topic+" exists")
 }
 
 // The worker sends an event_id too, so only walrelay_state shows whose records those are.

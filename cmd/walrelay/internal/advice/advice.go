@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -21,8 +22,13 @@ type Ordering struct {
 	Settings []string `json:"settings"` // NAME=value; the order column needs none
 }
 
-// Order returns nil if the row id or the order column gives the insertion order.
-func Order(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (*Ordering, error) {
+// Order returns nil if the row id or the order column gives the insertion order. It also does so if the warnings
+// of a Sample show that the inserts are out of order, because an order column would make polling follow them.
+func Order(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, sampled []Warning) (*Ordering, error) {
+	if slices.ContainsFunc(sampled, func(w Warning) bool { return w.Check == orderCheck }) {
+		return nil, nil
+	}
+
 	why, err := o.WhyUnordered(ctx, conn, info)
 	if err != nil {
 		return nil, err
@@ -32,8 +38,9 @@ func Order(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info
 	}
 
 	return &Ordering{
-		Warning:  fmt.Sprintf("polling cannot always keep insertion order in %s, because %s. Streaming keeps commit order", o.Table, why),
-		Then:     "run walrelay migrate mark as the table's owner, which adds an order column without rewriting the table",
+		Warning: fmt.Sprintf("polling cannot always keep insertion order in %s, because %s. Streaming keeps commit order", o.Table, why),
+		Then: "run walrelay migrate mark as the table's owner, which adds an order column without rewriting the table; " +
+			"but if your ORM sorts a transaction's inserts by their key, as EF Core does, first give its entity an identity column as the key",
 		Settings: []string{},
 	}, nil
 }

@@ -52,7 +52,7 @@ func TestAdviceDoesNotReadTheCatalogOfOtherTables(t *testing.T) {
 		if _, err := Deletes(ctx, conn, o, info, false); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Order(ctx, conn, o, info); err != nil {
+		if _, err := Order(ctx, conn, o, info, nil); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -42,10 +42,12 @@ type Row struct {
 	Record *router.Record // nil if the row is too large, undecodable or unroutable
 	Err    error          // why it is undecodable or unroutable; nil if it is too large to tell
 
-	Pending bool
-	Newest  bool
+	ID        string // the row id
+	Pending   bool
+	Published bool // false also for a row that the settings ignore, such as a failed one
 
 	zeroTime bool
+	insert   string // see insertSQL
 }
 
 // Check reads the sample, and returns the warnings about its rows. It also passes each row to visit, unless that is nil.
@@ -57,8 +59,10 @@ func (s Sample) Check(ctx context.Context, conn *pgx.Conn, visit func(*Row)) ([]
 
 	rows.In(s.Server.Definition.Zone)
 	found := mistakes{format: s.Format}
+	order := newInsertOrder(s.Outbox, s.Server)
 	r := sampleReader{Sample: s, rows: rows, seen: make(map[string]bool), visit: func(row *Row) {
 		found.add(row)
+		order.add(row)
 		if visit != nil {
 			visit(row)
 		}
@@ -81,10 +85,19 @@ func (s Sample) Check(ctx context.Context, conn *pgx.Conn, visit func(*Row)) ([]
 		return nil, fmt.Errorf("read a sample of %s: %w", o.Table, err)
 	}
 
-	return found.warnings(ctx, conn, o, info)
+	warnings, err := found.warnings(ctx, conn, o, info)
+	if err != nil {
+		return warnings, err
+	}
+
+	disorder, err := order.warning(ctx, conn, o, info)
+	if disorder != nil {
+		warnings = append(warnings, *disorder)
+	}
+	return warnings, err
 }
 
-// sizedListSQL selects the columns of row l, and their stored size, which is known without reading large values.
+// sizedListSQL selects the columns of row l, their stored size, which is known without reading large values, and insertSQL.
 func (s Sample) sizedListSQL() string {
 	var names, sizes []string
 	for _, c := range s.Server.Columns {
@@ -92,11 +105,12 @@ func (s Sample) sizedListSQL() string {
 		names = append(names, name)
 		sizes = append(sizes, "coalesce(pg_column_size("+name+"), 0)::bigint")
 	}
-	return fmt.Sprintf("%s, %s AS walrelay_size", strings.Join(names, ", "), strings.Join(sizes, " + "))
+	return fmt.Sprintf("%s, %s AS walrelay_size, %s AS walrelay_insert", strings.Join(names, ", "), strings.Join(sizes, " + "), insertSQL)
 }
 
 // halfSQL returns the statement that reads the result of a query for sizedListSQL. After the table's columns, it selects
-// the row id, whether all columns were read, whether the row has a zero time, and whether it is pending.
+// the row id, whether all columns were read, whether the row has a zero time, whether it is pending, whether it is
+// marked, and the result of insertSQL.
 func (s Sample) halfSQL(query string, maxRowBytes int) string {
 	c := s.Outbox.Columns
 	columns := s.Server.Columns
@@ -111,10 +125,10 @@ func (s Sample) halfSQL(query string, maxRowBytes int) string {
 		}
 	}
 
-	return fmt.Sprintf(`/* walrelay:sample */ SELECT %[1]s, l.%[2]s::text, l.walrelay_read, %[3]s, %[7]s FROM (
+	return fmt.Sprintf(`/* walrelay:sample */ SELECT %[1]s, l.%[2]s::text, l.walrelay_read, %[3]s, %[7]s, %[8]s, l.walrelay_insert FROM (
   SELECT *, walrelay_size <= %[4]d AND sum(walrelay_size) FILTER (WHERE walrelay_size <= %[4]d) OVER (ROWS UNBOUNDED PRECEDING) <= %[5]d AS walrelay_read
   FROM (%[6]s) l) l`, strings.Join(list, ", "), postgres.Ident(c.ID), s.Server.Model.ZeroTimeSQL(), maxRowBytes, halfBytes, query,
-		s.Outbox.PendingSQL(s.Server))
+		s.Outbox.PendingSQL(s.Server), s.Outbox.MarkedSQL(s.Server))
 }
 
 // sampleReader decodes and routes the rows as the relay does.
@@ -153,6 +167,7 @@ func (r *sampleReader) add(values [][]byte) {
 	complete := string(values[width+1]) == "t"
 	zeroTime := string(values[width+2]) == "t"
 	pending := string(values[width+3]) == "t"
+	published := string(values[width+4]) == "t" && !zeroTime
 
 	if r.seen[id] {
 		return
@@ -166,7 +181,7 @@ func (r *sampleReader) add(values [][]byte) {
 	}
 
 	ev, err := r.rows.Row(needed, false) // after an error, ev has the other columns
-	row := Row{Values: values[:width], Event: ev, Pending: pending, Newest: len(r.seen) == 1, zeroTime: zeroTime}
+	row := Row{Values: values[:width], Event: ev, ID: id, Pending: pending, Published: published, zeroTime: zeroTime, insert: string(values[width+5])}
 	switch {
 	case !complete:
 	case err != nil:

@@ -131,9 +131,15 @@ func (d *database) tableChecklist(ctx context.Context, deleter advice.Deleter) {
 		d.todo("deleted rows", "most rows are deleted without being marked as published: if that precedes publishing, a lost slot loses their events",
 			do("stop deleting rows in the application, and let the relay delete them with OUTBOX_RETENTION"))
 	}
+}
 
-	// WAL mode depends on this order too: it reads the table at the first start and after losing its slot.
-	order, err := advice.Order(ctx, d.conn, &d.outbox, d.server)
+// orderChecklist applies to WAL mode too, which reads the table at the first start and after losing its slot.
+func (d *database) orderChecklist(ctx context.Context, sampled []advice.Warning) {
+	if !d.tableUsable || d.outbox.MessagePrefix != "" {
+		return
+	}
+
+	order, err := advice.Order(ctx, d.conn, &d.outbox, d.server, sampled)
 	if err != nil {
 		d.warn("order", err.Error())
 	}

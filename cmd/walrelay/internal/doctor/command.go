@@ -13,7 +13,7 @@ import (
 )
 
 func Command() *cobra.Command {
-	var asJSON bool
+	var asJSON, showValues bool
 	cmd := &cobra.Command{
 		Use:         "doctor",
 		Short:       "Check the settings, PostgreSQL and Kafka, and print fixes",
@@ -41,6 +41,10 @@ effect of a trigger that is not transactional remains. If the slot is older than
 doctor reads changes without advancing the slot, which resets its inactive_since. On Kafka, it obtains
 a producer id and reads recent records, but creates no topics.
 
+Before a cutover, it builds the records of the latest rows, and compares them with up to about 10,000
+recent records of the earlier publisher. It ignores trace headers, headers that only the relay adds,
+the formatting of JSON, and records that Kafka may have removed. It cannot compare Avro or Protobuf.
+
 It checks RELAY_DEAD_LETTER_TOPIC and up to 200 topics of the 1,000 oldest pending and the 1,000 latest
 rows, and validates no payloads. With an empty outbox, it cannot test triggers or schemas, so run it
 again after the first insert. Without a running relay, the age of events can be unknown or too low:
@@ -59,6 +63,10 @@ skip.`,
 			passed := true
 			runAll(cmd.Context(), os.Environ(), cli.SelectedPipeline(cmd.Context()), running, func(f Finding) {
 				passed = passed && f.Status != Fail
+				if showValues {
+					f.Text += f.values
+				}
+
 				switch {
 				case f.Status == ToDo:
 					checklist = append(checklist, f)
@@ -83,6 +91,7 @@ skip.`,
 	}
 
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object")
+	cmd.Flags().BoolVar(&showValues, "show-values", false, "show the first 200 bytes of the keys, payloads and headers that differ from another producer's")
 	return cmd
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -36,6 +37,7 @@ type Finding struct {
 	Text     string `json:"text"`
 	Fix      []Step `json:"cure,omitempty"` // in order
 
+	values string    // completes Text with keys, payloads or header values, if the user asks for them
 	format string    // of Text, if Status is OK
 	set    *tableSet // nil unless the finding is groupable
 	kind   string    // see kindOf
@@ -124,8 +126,10 @@ type checker struct {
 	newShards   bool // no shard has had a leader; history does not tell, because walrelay reshard also sets it
 
 	// These are for compareRecords.
-	rows    []sampledRow
-	history state.History
+	rows          []sampledRow
+	sampled       time.Time // when rows had been read
+	history       state.History
+	recordsDiffer bool
 
 	checkpointNames []string // of the table or its shards, with exactly-once
 

@@ -58,7 +58,7 @@ func (c *checker) kafka(ctx context.Context, routes routes) {
 		own := *connected
 		own.checker = c
 		key := fmt.Sprintf("topics %q %t %q", routes.topics, routes.guess, c.cfg.Relay.DeadLetterTopic)
-		c.compareRecords(onceValue(c, key, func() *recordSample { return own.checkTopics(ctx, routes) }))
+		own.compareRecords(ctx, onceValue(c, key, func() *recordSample { return own.checkTopics(ctx, routes) }))
 		own.checkCheckpointRecords(ctx)
 	}
 

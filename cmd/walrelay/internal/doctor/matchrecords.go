@@ -1,16 +1,21 @@
 package doctor
 
 import (
+	"cmp"
+	"context"
 	"encoding/hex"
 	"encoding/json"
-	"hash/maphash"
+	"errors"
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/advice"
@@ -18,82 +23,50 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/textscan"
 	"walrelay/outbox/identity"
+	"walrelay/sink/keysample"
 )
 
-// This file pairs the records of another producer with their rows. It keeps hashes instead of
-// values, which bounds its memory and leaves no payload to print.
+// datum stands for a key or a value in bounded memory. Its zero value is NULL.
+type datum struct {
+	hash uint64 // ignores the formatting of JSON
+	head string
+}
 
-// digest is the hash of a text. That of NULL is null.
-type digest uint64
+func datumOf(text []byte) datum {
+	return datum{valuehash.Of(text), string(text[:min(len(text), 200)])}
+}
 
-const null digest = 0
-
-var digestSeed = maphash.MakeSeed()
-
-func digestOf(text []byte) digest {
-	if text == nil {
-		return null
+func (d datum) String() string {
+	if d == (datum{}) {
+		return "NULL"
 	}
-	return digest(max(1, maphash.Bytes(digestSeed, text)))
+	return strconv.Quote(d.head)
 }
 
-// content is what a record and its row have in common.
-type content struct {
-	topic string
-	value uint64
+// record is a record in Kafka, or the one that the relay would send for a row.
+type record struct {
+	topic      string
+	partition  int32 // -1 if the partitioner chooses it
+	offset     int64
+	time       time.Time
+	key, value datum
+	headers    map[string][]datum
+	hasID      bool // it is in Kafka, and has an event id where the relay would put one
 }
 
-func (c *checker) contentOf(topic string, value []byte) content {
-	if c.cfg.Kafka.Schemas.URL != "" {
-		value = identity.WithoutSchemaID(value)
-	}
-	return content{topic, valuehash.Of(value)}
-}
-
-// sampledRecord describes a recent record.
-type sampledRecord struct {
-	content
-	hasID   bool // it has an event id where the relay would put one
-	key     digest
-	headers []sampledHeader
-}
-
-type sampledHeader struct {
-	name  string
-	value digest
-	text  string // only of a header that describes the format: any other may hold a secret
-}
-
-// formatHeader matches the names of the headers by which consumers choose a deserializer.
-var formatHeader = regexp.MustCompile(`(?i)^(__(key|content)?_?typeid__|content[-_]?type)$`)
-
-func (c *checker) describeRecord(r *kgo.Record) sampledRecord {
-	f := sampledRecord{content: c.contentOf(r.Topic, r.Value), key: digestOf(r.Key), hasID: identity.Format(c.cfg.Router.Format).Read(r).ID != nil}
-	for _, h := range r.Headers {
-		if f.hasID && (h.Key == identity.PositionHeader || h.Key == identity.ReplayedHeader) { // they describe a delivery, which a sampled row lacks
-			continue
-		}
-		header := sampledHeader{name: h.Key, value: digestOf(h.Value)}
-		if formatHeader.MatchString(h.Key) {
-			header.text = string(h.Value)
-		}
-		f.headers = append(f.headers, header)
-	}
-	return f
-}
-
-// sampledRow describes the record that the relay would send for a row, and what else the row has.
+// sampledRow is a row, with the record that the relay would send for it.
 type sampledRow struct {
-	content
-	key     digest
-	headers []string
-	sources []source
+	record
+	id, eventType string
+	mapKey        string // its key in ROUTER_TOPIC_MAP; empty if the row has its own topic
+	published     bool
+	sources       []source
 }
 
-// source is a column, or a field of a JSON column, from which a setting can take a key or a header.
+// source is a column, or a field of a JSON column, from which a setting can take a part of the record.
 type source struct {
 	name     string
-	value    digest
+	hash     uint64
 	canBeKey bool
 }
 
@@ -105,9 +78,22 @@ var plainName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile
 
 // describeRow requires that row.Record is set.
 func (d *database) describeRow(row *advice.Row) sampledRow {
-	r := sampledRow{content: d.contentOf(row.Record.Topic, row.Record.Value), key: digestOf(row.Record.Key)}
-	for _, h := range row.Record.Headers {
-		r.headers = append(r.headers, strings.Clone(h.Key))
+	rec := row.Record
+	value := rec.Value
+	if d.cfg.Kafka.Schemas.URL != "" {
+		value = identity.WithoutSchemaID(value)
+	}
+
+	r := sampledRow{id: row.ID, eventType: cmp.Or(string(rec.EventType), rec.Topic), published: row.Published,
+		record: record{topic: rec.Topic, partition: -1, time: row.Event.CreatedAt, key: datumOf(rec.Key), value: datumOf(value), headers: map[string][]datum{}}}
+	if rec.Placed {
+		r.partition = rec.Partition
+	}
+	if row.Event.Topic == nil {
+		r.mapKey = strings.Trim(string(rec.AggregateType)+"."+string(rec.EventType), ".")
+	}
+	for _, h := range rec.Headers {
+		r.headers[strings.Clone(h.Key)] = append(r.headers[h.Key], datumOf(h.Value))
 	}
 
 	var fields []source
@@ -120,7 +106,7 @@ func (d *database) describeRow(row *advice.Row) sampledRow {
 			text, _ = hex.DecodeString(strings.TrimPrefix(string(text), `\x`)) // the session's bytea_output is hex
 		}
 
-		r.sources = append(r.sources, source{c.Name, digestOf(text), canBeKey(c)})
+		r.sources = append(r.sources, source{c.Name, valuehash.Of(text), canBeKey(c)})
 		fields = append(fields, jsonSources(c.Name, text)...)
 	}
 
@@ -144,64 +130,156 @@ func jsonSources(column string, text []byte) (all []source) {
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		value, _, _ := textscan.Member(fields[name], nil, nil)
 		if value != nil && plainName().MatchString(name) && len(all) < maxFields {
-			all = append(all, source{column + "." + name, digestOf(value), true})
+			all = append(all, source{column + "." + name, valuehash.Of(value), true})
 		}
 	}
 	return all
 }
 
-func (r *sampledRow) has(name string, value digest) bool {
-	return slices.ContainsFunc(r.sources, func(s source) bool { return s.name == name && s.value == value })
+// tail is the latest records of some topics.
+type tail struct {
+	records []*record // those of a partition are newest first
+
+	// completeSince has the topics of which older records were not read, or have been removed.
+	completeSince map[string]time.Time
+	encoded       map[string]bool // topics with Avro or Protobuf values, which cannot be compared with a row's JSON
 }
 
-// pair is a record and the row that it was made from.
+// readTail reads that many offsets of each partition, and also passes each record to visit.
+func (c *cluster) readTail(ctx context.Context, topics []string, offsets int64, visit func(*kgo.Record)) (tail, error) {
+	t := tail{completeSince: make(map[string]time.Time), encoded: make(map[string]bool)}
+	starts, startErr := kadm.NewClient(c.client).ListStartOffsets(ctx, topics...)
+	lacksBefore := func(topic string, at time.Time) {
+		if at.After(t.completeSince[topic]) {
+			t.completeSince[topic] = at
+		}
+	}
+
+	err := keysample.ReadLatest(ctx, c.client, topics, offsets, func(r *kgo.Record) {
+		visit(r)
+		if _, first := starts[r.Topic][r.Partition]; first && r.Offset > 0 {
+			lacksBefore(r.Topic, r.Timestamp)
+		}
+		delete(starts[r.Topic], r.Partition)
+
+		rec := &record{topic: r.Topic, partition: r.Partition, offset: r.Offset, time: r.Timestamp, key: datumOf(r.Key), value: datumOf(r.Value),
+			headers: make(map[string][]datum), hasID: identity.Format(c.cfg.Router.Format).Read(r).ID != nil}
+		for _, h := range r.Headers {
+			rec.headers[h.Key] = append(rec.headers[h.Key], datumOf(h.Value))
+		}
+		if bare := identity.WithoutSchemaID(r.Value); c.cfg.Kafka.Schemas.URL != "" && len(bare) < len(r.Value) {
+			rec.value = datumOf(bare)
+			t.encoded[r.Topic] = t.encoded[r.Topic] || !textscan.Valid(bare)
+		} else if c.cfg.Kafka.Schemas.URL != "" && r.Value != nil {
+			rec.value.hash++ // it lacks the schema id that the relay would add
+		}
+		t.records = append(t.records, rec)
+	})
+
+	starts.Each(func(empty kadm.ListedOffset) {
+		if empty.Offset > 0 {
+			lacksBefore(empty.Topic, time.Now())
+		}
+	})
+	slices.Reverse(t.records)
+	return t, errors.Join(startErr, err)
+}
+
+// pair is a row and the record that another producer has sent for it.
 type pair struct {
-	record *sampledRecord
 	row    *sampledRow
+	record *record // nil if it was not found
+
+	// certain is false if the record may be that of a similar row, so that a header's value or the partition may well differ.
+	certain bool
+}
+
+// match is a topic with the hash of a key or a value.
+type match struct {
+	topic string
+	hash  uint64
+}
+
+// matcher pairs rows with records.
+type matcher struct {
+	tail
+	rows    []sampledRow // newest first
+	sampled time.Time    // later records can be those of rows that are not in the sample
+
+	pairs []pair
+	found map[*sampledRow]bool
+	taken map[*record]bool
+}
+
+func (m *matcher) add(p pair) {
+	m.pairs = append(m.pairs, p)
+	m.found[p.row] = true
+	m.taken[p.record] = true
 }
 
 // pairByValue finds the row of each record. If a value is not unique, the record's key must identify the row too.
-func pairByValue(records []sampledRecord, rows []sampledRow) (pairs []pair) {
-	rowsOf := make(map[content][]*sampledRow)
-	keyOf := make(map[content]digest)
-	severalKeys := make(map[content]bool)
-
-	for i := range rows {
-		rowsOf[rows[i].content] = append(rowsOf[rows[i].content], &rows[i])
+func (m *matcher) pairByValue() {
+	rowsOf := make(map[match][]*sampledRow)
+	for i := range m.rows {
+		value := match{m.rows[i].topic, m.rows[i].value.hash}
+		rowsOf[value] = append(rowsOf[value], &m.rows[i])
 	}
 
-	for _, r := range records {
-		key, seen := keyOf[r.content]
-		keyOf[r.content] = r.key
-		severalKeys[r.content] = severalKeys[r.content] || seen && key != r.key
+	keysOf := make(map[match]map[datum][]*record)
+	for _, r := range m.records {
+		value := match{r.topic, r.value.hash}
+		if keysOf[value] == nil {
+			keysOf[value] = make(map[datum][]*record)
+		}
+		keysOf[value][r.key] = append(keysOf[value][r.key], r)
 	}
 
-	for i := range records {
-		record := &records[i]
-		candidates := rowsOf[record.content]
-		at := slices.IndexFunc(candidates, func(row *sampledRow) bool { return row.key == record.key })
-		if at < 0 {
-			at = onlyRowWith(candidates, record.key)
-		}
-		if at < 0 && len(candidates) == 1 && !severalKeys[record.content] {
-			at = 0
-		}
-		if at >= 0 {
-			pairs = append(pairs, pair{record, candidates[at]})
-		}
+	unkeyed := make(map[match][]*sampledRow) // no record has both their value and their key
+	for value, rows := range rowsOf {
+		unkeyed[value] = filter(rows, func(row *sampledRow) bool { return keysOf[value][row.key] == nil })
 	}
 
-	return pairs
+	for _, r := range m.records {
+		value := match{r.topic, r.value.hash}
+		equal := keysOf[value][r.key]
+		if equal[0] != r {
+			continue
+		}
+
+		rows := filter(rowsOf[value], func(row *sampledRow) bool { return row.key == r.key })
+		if len(rows) == 0 {
+			rows = filter(unkeyed[value], func(row *sampledRow) bool {
+				unique := len(rowsOf[value]) == 1 && len(keysOf[value]) == 1
+				return unique || slices.ContainsFunc(row.sources, func(s source) bool { return s.hash == r.key.hash })
+			})
+		}
+
+		for i, row := range rows {
+			m.found[row] = true
+			if i < len(equal) {
+				m.add(pair{row, equal[i], len(rows) == 1 && len(equal) == 1 && row.published && r.time.Before(m.sampled)})
+			}
+		}
+	}
 }
 
-// onlyRowWith returns the index of the one row that has a value in some column or field, or else -1.
-func onlyRowWith(rows []*sampledRow, value digest) int {
-	has := func(row *sampledRow) bool {
-		return slices.ContainsFunc(row.sources, func(s source) bool { return s.value == value })
+// groupBy returns the groups of pairs that have the same name, sorted by it.
+func groupBy(pairs []pair, name func(pair) string) (groups [][]pair) {
+	byName := make(map[string][]pair)
+	for _, p := range pairs {
+		byName[name(p)] = append(byName[name(p)], p)
 	}
-	at := slices.IndexFunc(rows, has)
-	if at < 0 || slices.ContainsFunc(rows[at+1:], has) {
-		return -1
+	for _, key := range slices.Sorted(maps.Keys(byName)) {
+		groups = append(groups, byName[key])
 	}
-	return at
+	return groups
+}
+
+func filter[T any](all []T, keep func(T) bool) (kept []T) {
+	for _, item := range all {
+		if keep(item) {
+			kept = append(kept, item)
+		}
+	}
+	return kept
 }

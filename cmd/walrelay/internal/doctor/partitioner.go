@@ -73,15 +73,23 @@ func (c *cluster) checkPartitioner(topics []topic, sample *recordSample) {
 
 // recordSample summarizes the latest records of the topics that rows are routed to.
 type recordSample struct {
-	keys    map[string]*keysample.Sample // by topic
-	records []sampledRecord
-	denied  []string // topics without the Read ACL
-	err     error
+	keys map[string]*keysample.Sample // by topic
+	tail
+
+	partitions int64           // of the topics that were read
+	retainsAll map[string]bool // the topic is missing, or was read and is known not to be compacted
+
+	denied []string // topics without the Read ACL
+	err    error
 }
 
 // sampleRecords reads the topics, except for the dead-letter topic.
-func (c *cluster) sampleRecords(ctx context.Context, topics []topic) *recordSample {
-	s := &recordSample{keys: make(map[string]*keysample.Sample)}
+func (c *cluster) sampleRecords(ctx context.Context, topics, missing []topic) *recordSample {
+	s := &recordSample{keys: make(map[string]*keysample.Sample), retainsAll: make(map[string]bool)}
+	for _, t := range missing {
+		s.retainsAll[t.name] = true
+	}
+
 	var readable []string
 	for _, t := range topics {
 		switch {
@@ -89,6 +97,8 @@ func (c *cluster) sampleRecords(ctx context.Context, topics []topic) *recordSamp
 		case t.allows(kmsg.ACLOperationRead):
 			readable = append(readable, t.name)
 			s.keys[t.name] = keysample.New(t.partitions)
+			s.partitions += int64(t.partitions)
+			s.retainsAll[t.name] = t.configs["cleanup.policy"] == "delete"
 		default:
 			s.denied = append(s.denied, t.name)
 		}
@@ -101,10 +111,6 @@ func (c *cluster) sampleRecords(ctx context.Context, topics []topic) *recordSamp
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
-	s.err = keysample.ReadLatest(ctx, c.client, readable, func(r *kgo.Record) {
-		s.keys[r.Topic].Add(r)
-		s.records = append(s.records, c.describeRecord(r))
-	})
-
+	s.tail, s.err = c.readTail(ctx, readable, keysample.Offsets, func(r *kgo.Record) { s.keys[r.Topic].Add(r) })
 	return s
 }

@@ -6,17 +6,16 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/outbox/identity"
 	"walrelay/postgres"
-	"walrelay/relay"
 	"walrelay/router"
 )
 
@@ -58,12 +57,10 @@ func (d *database) route(ctx context.Context) routes {
 		}
 
 		if err := r.Route(d.withoutContent(row.Event, sample.TopicColumns), &rec); err != nil {
-			unroutable.report(err)
+			unroutable.report(row, err)
 			return
 		}
-		if d.predictsFailure(row) {
-			unpublishable.report(row.Err)
-		}
+		unpublishable.report(row, row.Err)
 
 		if use := (schemaUse{rec.Topic, string(d.cfg.Kafka.Schemas.AppendRecordName(nil, &rec))}); !slices.Contains(found.schemas, use) {
 			found.schemas = append(found.schemas, use)
@@ -74,6 +71,8 @@ func (d *database) route(ctx context.Context) routes {
 		}
 	})
 
+	d.sampled = time.Now()
+	d.orderChecklist(ctx, warnings)
 	for _, w := range warnings {
 		fix := []Step{do("%s", w.Fix)}
 		if w.SQL != "" {
@@ -194,17 +193,9 @@ type refusals struct {
 	reasons  []string
 }
 
-// predictsFailure reports whether the relay will meet the row's error. If it publishes no existing rows,
-// the newest one shows what the application writes.
-func (d *database) predictsFailure(row *advice.Row) bool {
-	if d.outbox.AfterPublish == checkpoint.Keep || d.cfg.Relay.ExistingRows == relay.SkipRows {
-		return row.Err != nil && row.Pending && row.Newest
-	}
-	return row.Err != nil && row.Pending
-}
-
-// report takes an error of the decoder or the router.
-func (r *refusals) report(err error) {
+// report takes the error of the decoder or the router, if there is one. A published row counts too, because it shows what
+// the application writes, and no row is pending before a cutover or a change of settings.
+func (r *refusals) report(row *advice.Row, err error) {
 	var reason string
 	var fix []Step
 	if unroutable, ok := errors.AsType[*router.Unroutable](err); ok {
@@ -219,6 +210,9 @@ func (r *refusals) report(err error) {
 	}
 
 	r.reasons = append(r.reasons, reason)
+	if !row.Pending {
+		reason += fmt.Sprintf(" (as in row %s, which is no longer pending)", printer.Word(row.ID))
+	}
 	r.database.warn(r.check, r.database.rejectionEffect()+": "+reason, fix...)
 }
 

@@ -92,7 +92,7 @@ func (c *cluster) topics(ctx context.Context, r routes) *recordSample {
 		}
 	}
 
-	sample := c.sampleRecords(ctx, existing)
+	sample := c.sampleRecords(ctx, existing, missing)
 	c.checkPartitioner(existing, sample)
 	return sample
 }

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"regexp"
@@ -8,18 +9,40 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/plain"
 	"walrelay/outbox/identity"
 	"walrelay/postgres/state"
+	"walrelay/sink/keysample"
 )
 
-const recordsCheck = "records"
+const (
+	recordsCheck = "records"
 
-// compareRecords compares the recent records of an earlier publisher, such as a polling worker, with those that
-// the relay would send for the same rows.
-func (c *checker) compareRecords(s *recordSample) {
+	// Before a cutover, this many records are read if that takes no longer than rehearsalTimeout.
+	rehearsedRecords = 10_000
+	rehearsalTimeout = 3 * time.Second
+
+	maxEventTypes = 30 // in one finding
+)
+
+// traceHeader matches the headers of tracing libraries, which give each sending its own values.
+var traceHeader = regexp.MustCompile(`(?i)^((ce_|elastic-?apm-?)?trace(parent|state)|baggage|b3|newrelic|sentry-trace|diagnostic-id|x-amzn-trace-id|` +
+	`x-cloud-trace-context|(x-b3|x-datadog|dd-pathway|uber|ot-tracer|x-instana|sw8).*|(x-)?(trace|span)[-_]?id)$`)
+
+// formatHeader matches the headers by which consumers choose a deserializer. Any other may hold a secret, so no fix quotes its value.
+var formatHeader = regexp.MustCompile(`(?i)^(__(key|content)?_?typeid__|content[-_]?type)$`)
+
+// headerText matches the names and constants that ROUTER_HEADERS can express.
+var headerText = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[\w.$/+;:-]{1,199}$`) })
+
+// compareRecords rehearses the cutover: it compares the records that the relay would send for the sampled rows with
+// those that an earlier publisher, such as a polling worker, has sent.
+func (c *cluster) compareRecords(ctx context.Context, s *recordSample) {
 	if len(s.denied) > 0 && len(c.rows) > 0 {
 		c.skip(recordsCheck, "not compared with those of an earlier publisher without the Read ACL on "+printer.List(s.denied, maxListed))
 	}
@@ -28,175 +51,223 @@ func (c *checker) compareRecords(s *recordSample) {
 		return
 	}
 
-	foreign := c.foreignRecords(s)
-	pairs := pairByValue(foreign, c.rows)
-	unpaired := make(map[string]bool)
-	for _, r := range foreign {
-		unpaired[r.topic] = true
+	m := &matcher{tail: s.tail, rows: c.rows, sampled: c.sampled, found: make(map[*sampledRow]bool), taken: make(map[*record]bool)}
+	if c.history != state.Published && len(s.completeSince) > 0 && len(c.rows) > 0 {
+		limited, cancel := context.WithTimeout(ctx, rehearsalTimeout)
+		defer cancel()
+
+		offsets := max(rehearsedRecords/s.partitions, keysample.Offsets)
+		if longer, err := c.readTail(limited, slices.Collect(maps.Keys(s.keys)), offsets, func(*kgo.Record) {}); err == nil {
+			m.tail = longer
+		}
 	}
 
-	for _, p := range pairs {
-		delete(unpaired, p.record.topic)
+	m.pairByValue()
+	var missing []pair
+	if c.history != state.Published { // afterwards, a marked row can also be a dead letter, or have been skipped
+		missing = m.pairRemaining(s)
 	}
 
-	switch text := "nothing was compared on " + printer.List(slices.Sorted(maps.Keys(unpaired)), maxListed); {
-	case len(unpaired) == 0:
-	case len(c.rows) == 0:
-		c.skip(recordsCheck, text+": there are records of another producer, but no complete row was read")
-	default:
-		c.skip(recordsCheck, text+": the recent records of another producer match no recent row. "+
-			"If your worker wrote them, their values differ from those that the relay would send")
+	// A worker can send an event id too, so that identifies the relay only once it may have published.
+	// In Debezium's format, records with an id are the connector's.
+	isForeign := func(r *record) bool {
+		return !r.hasID || (c.history == state.NeverPublished && c.cfg.Router.Format != string(identity.Debezium))
+	}
+	pairs := filter(m.pairs, func(p pair) bool { return isForeign(p.record) })
+
+	c.reportMissing(ctx, missing, s)
+	c.compareTopics(pairs)
+	c.compareContents(pairs)
+	c.compareHeaders(pairs)
+	if len(pairs) > 0 && !c.recordsDiffer {
+		c.ok(recordsCheck, "the relay would keep the topics, keys, values and headers of %d recent records of another producer", len(pairs))
 	}
 
+	uncompared := make(map[string]bool)
+	for _, r := range filter(m.records, isForeign) {
+		uncompared[r.topic] = true
+	}
+	for _, p := range slices.Concat(pairs, missing) {
+		delete(uncompared, p.row.topic)
+	}
+	if len(uncompared) > 0 {
+		c.skip(recordsCheck, "nothing was compared on "+printer.List(slices.Sorted(maps.Keys(uncompared)), maxListed)+
+			": the recent records of another producer match no recent row. If your worker wrote them, compare one with the preview of walrelay inspect")
+	}
+}
+
+// reportDifference reports a difference that some pairs share, with their event types and the first as the example. part returns what differs, and
+// may be nil. It warns only before the cutover. Afterwards, records with the values of rows may well be another service's.
+func (c *checker) reportDifference(pairs []pair, text string, part func(*record) []datum, fix ...Step) {
 	if len(pairs) == 0 {
 		return
 	}
 
-	sameKeys := c.compareKeys(pairs)
-	sameHeaders := c.compareHeaders(pairs)
-	if sameKeys && sameHeaders {
-		c.ok(recordsCheck, "the relay would keep the keys, values and header names of %d recent records of another producer on %s", len(pairs), topicsOf(pairs))
+	types := make(map[string]bool)
+	for _, p := range pairs {
+		types[strconv.Quote(p.row.eventType)] = true
 	}
-}
 
-// foreignRecords returns the records that the relay has not written. A worker can send an event id too, so that identifies
-// the relay only once it may have published. In Debezium's format, records with an id are the connector's.
-func (c *checker) foreignRecords(s *recordSample) []sampledRecord {
-	if c.history == state.NeverPublished && c.cfg.Router.Format != string(identity.Debezium) {
-		return s.records
+	example := pairs[0]
+	text += fmt.Sprintf(". This affects %s of %s, such as row %s", printer.Count(len(pairs), "recent event"),
+		printer.List(slices.Sorted(maps.Keys(types)), maxEventTypes), printer.Word(example.row.id))
+	if r := example.record; r != nil {
+		text += fmt.Sprintf(" (topic %s, partition %d, offset %d)", r.topic, r.partition, r.offset)
 	}
-	return slices.DeleteFunc(slices.Clone(s.records), func(r sampledRecord) bool { return r.hasID })
-}
 
-// reportDifference warns only before the cutover. Afterwards, records with the values of rows may well be another service's.
-func (c *checker) reportDifference(text string, fix ...Step) {
+	f := Finding{Part: c.part, Check: recordsCheck, Status: Warn, Text: text, Fix: fix}
+	if part != nil {
+		f.values = fmt.Sprintf(". Kafka has %v, and the relay would send %v", part(example.record), part(&example.row.record))
+	}
 	if c.history == state.Published {
-		c.skip(recordsCheck, "for information only, because a relay has already published this table: "+text)
-		return
+		f.Status = Skip
+		f.Text = "for information only, because a relay has already published this table: " + text
+		f.Fix = nil
 	}
-	c.warn(recordsCheck, text, fix...)
+	c.recordsDiffer = true
+	c.found(f)
 }
 
 func topicsOf(pairs []pair) string {
-	var all []string
-	for _, p := range pairs {
-		all = append(all, p.record.topic)
+	var names []string
+	for _, same := range groupBy(pairs, func(p pair) string { return p.row.topic }) {
+		names = append(names, same[0].row.topic)
 	}
-	slices.Sort(all)
-	return printer.List(slices.Compact(all), maxListed)
+	return printer.List(names, maxListed)
 }
 
-// compareKeys reports a difference and returns false if the relay would send other keys.
-func (c *checker) compareKeys(pairs []pair) bool {
-	differing := slices.DeleteFunc(slices.Clone(pairs), func(p pair) bool { return p.record.key == p.row.key })
-	if len(differing) == 0 {
-		return true
+// compareTopics also compares the partitions that rows choose. checkPartitioner compares those that keys determine.
+func (c *checker) compareTopics(pairs []pair) {
+	moved := filter(pairs, func(p pair) bool { return p.record.topic != p.row.topic })
+	for _, same := range groupBy(moved, func(p pair) string { return p.record.topic }) {
+		topic := same[0].record.topic
+		c.reportDifference(same, fmt.Sprintf("the relay would send events to %s that another producer has sent to %s", topicsOf(same), topic), nil,
+			do("%s", topicFix(same, topic)))
 	}
 
-	c.reportDifference(fmt.Sprintf("the relay would send another key than %d of %d recent records of another producer have, on %s: "+
-		"consumers that use the key can fail, and events can move to other partitions", len(differing), len(pairs), topicsOf(differing)), c.keyFix(pairs)...)
-	return false
+	moved = filter(pairs, func(p pair) bool {
+		return p.certain && p.row.partition >= 0 && p.row.key != datum{} && p.row.partition != p.record.partition
+	})
+	c.reportDifference(moved, "ROUTER_PARTITION would put events on other partitions than another producer has, which breaks the order of their keys", nil,
+		do("set ROUTER_PARTITION to the column that the worker uses, or unset it if the key determines the partition"))
 }
 
-func (c *checker) keyFix(pairs []pair) []Step {
+func (c *checker) compareContents(pairs []pair) {
 	setting := "OUTBOX_COLUMN_PARTITION_KEY"
 	if c.cfg.Router.Format == string(identity.Debezium) {
 		setting = "OUTBOX_COLUMN_AGGREGATE_ID"
 	}
-	if !slices.ContainsFunc(pairs, func(p pair) bool { return p.record.key != null }) {
-		return []Step{do("those records have no key, and so no order: keep the relay's keys unless consumers fail, " +
-			"or set OUTBOX_COLUMN_AGGREGATE_ID=- and OUTBOX_COLUMN_PARTITION_KEY=-")}
+
+	key := func(r *record) []datum { return []datum{r.key} }
+	fix := do("no column has that key: make the application store it in one, and set %s to that column", setting)
+	if s, ok := commonSource(pairs, key); ok && s.canBeKey {
+		fix = set("%s=%s", setting, s.name)
+	} else if !slices.ContainsFunc(pairs, func(p pair) bool { return p.record.key != datum{} }) {
+		fix = do("those records have no key, and so no order: keep the relay's keys unless consumers fail, " +
+			"or set OUTBOX_COLUMN_AGGREGATE_ID=- and OUTBOX_COLUMN_PARTITION_KEY=-")
+	}
+	c.reportDifference(filter(pairs, func(p pair) bool { return p.record.key != p.row.key }),
+		"the relay would send another key than another producer has: consumers that use the key can fail, and events can move to other partitions", key, fix)
+
+	value := func(r *record) []datum { return []datum{r.value} }
+	fix = do("if the worker decodes, wraps or converts the payload, make the application store the value that consumers expect, " +
+		"or choose the matching ROUTER_FORMAT and schema registry; walrelay doctor --show-values shows both values")
+	if s, ok := commonSource(pairs, value); ok && s.name != c.cfg.Outbox.Columns.Payload {
+		fix = set("OUTBOX_COLUMN_PAYLOAD=%s", s.name)
+	}
+	c.reportDifference(filter(pairs, func(p pair) bool { return p.record.value.hash != p.row.value.hash }),
+		"the relay would send another value than another producer has sent with the same key", value, fix)
+}
+
+// commonSource returns a source that has this part of the record in every pair.
+func commonSource(pairs []pair, part func(*record) []datum) (source, bool) {
+	if len(pairs) == 0 {
+		return source{}, false
 	}
 
 	for _, s := range pairs[0].row.sources {
-		if s.canBeKey && !slices.ContainsFunc(pairs, func(p pair) bool { return !p.row.has(s.name, p.record.key) }) {
-			return []Step{set("%s=%s", setting, s.name)}
+		differs := func(p pair) bool {
+			values := part(p.record)
+			return len(values) != 1 || !slices.Contains(p.row.sources, source{s.name, values[0].hash, s.canBeKey})
+		}
+		if !slices.ContainsFunc(pairs, differs) {
+			return s, true
 		}
 	}
-
-	return []Step{do("no column has that key: make the application store it in one, and set %s to that column", setting)}
+	return source{}, false
 }
 
-// headerUse is a header of a pair's record.
-type headerUse struct {
-	sampledHeader
-	row *sampledRow
-}
-
-// compareHeaders reports a difference and returns false if the relay would omit headers.
-func (c *checker) compareHeaders(pairs []pair) bool {
-	uses := make(map[string][]headerUse)
-	lacking := make(map[string]bool)
-	var differing []pair
+// compareHeaders compares the headers that the records in Kafka have. The relay may add others.
+func (c *checker) compareHeaders(pairs []pair) {
+	uses := make(map[string][]pair)
 	for _, p := range pairs {
-		for _, h := range p.record.headers {
-			uses[h.name] = append(uses[h.name], headerUse{h, p.row})
-			if !slices.Contains(p.row.headers, h.name) {
-				lacking[h.name] = true
-				differing = append(differing, p)
+		for name := range p.record.headers {
+			describesDelivery := p.record.hasID && (name == identity.PositionHeader || name == identity.ReplayedHeader)
+			if !describesDelivery {
+				uses[name] = append(uses[name], p)
 			}
 		}
 	}
 
-	if len(lacking) == 0 {
-		return true
-	}
-
-	var names, entries, unexplained []string
-	if configured := c.cfg.Router.Headers; configured != "" {
-		entries = append(entries, configured)
-	}
-
-	for _, name := range slices.Sorted(maps.Keys(lacking)) {
-		names = append(names, strconv.Quote(name))
-		if template := headerTemplate(uses[name]); template != "" && !c.configuresHeader(name) {
-			entries = append(entries, name+"="+template)
-		} else {
-			unexplained = append(unexplained, strconv.Quote(name))
+	// A setting has one value, so all findings show the ROUTER_HEADERS that fixes them together.
+	entries := strings.FieldsFunc(c.cfg.Router.Headers, func(r rune) bool { return r == ',' })
+	var reports []func()
+	for _, name := range slices.Sorted(maps.Keys(uses)) {
+		header := func(r *record) []datum { return r.headers[name] }
+		differing := filter(uses[name], func(p pair) bool {
+			sameValues := slices.EqualFunc(header(p.record), header(&p.row.record), func(a, b datum) bool { return a.hash == b.hash })
+			return header(&p.row.record) == nil || (p.certain && !sameValues)
+		})
+		if len(differing) == 0 || traceHeader.MatchString(name) {
+			continue
 		}
+
+		text := fmt.Sprintf("the relay would send another value in the header %q than another producer has", name)
+		if header(&differing[0].row.record) == nil {
+			text = fmt.Sprintf("the relay would omit the header %q, which another producer has sent", name)
+		}
+
+		fix := c.headerFix(name, uses[name], &entries)
+		reports = append(reports, func() {
+			if fix == (Step{}) {
+				fix = set("ROUTER_HEADERS=%s", plain.Quote(strings.Join(entries, ",")))
+			}
+			c.reportDifference(differing, text, header, fix)
+		})
 	}
 
-	var fix []Step
-	if len(unexplained) < len(names) {
-		fix = append(fix, set("ROUTER_HEADERS=%s", plain.Quote(strings.Join(entries, ","))))
+	for _, report := range reports {
+		report()
 	}
-	if len(unexplained) > 0 {
-		fix = append(fix, do("no column was found for %s: if consumers need such a header, add name=text or name={column} to ROUTER_HEADERS, "+
-			"or make the application write it to a headers column", printer.List(unexplained, maxListed)))
-	}
-
-	c.reportDifference(fmt.Sprintf("the relay would omit headers that recent records of another producer have, on %s: %s",
-		topicsOf(differing), printer.List(names, maxListed)), fix...)
-	return false
 }
 
-// configuresHeader reports whether ROUTER_HEADERS has an entry with this name. It may have only one.
-func (c *checker) configuresHeader(name string) bool {
-	return slices.ContainsFunc(strings.Split(c.cfg.Router.Headers, ","), func(entry string) bool {
+// headerFix returns the step that gives a header the values that it has in Kafka. If an entry of ROUTER_HEADERS
+// does that, it puts it among the entries instead, and returns the zero Step.
+func (c *checker) headerFix(name string, uses []pair, entries *[]string) Step {
+	s, found := commonSource(uses, func(r *record) []datum { return r.headers[name] })
+	first := uses[0].record.headers[name]
+	constant := formatHeader.MatchString(name) && headerText().MatchString(first[0].head) &&
+		!slices.ContainsFunc(uses, func(p pair) bool { return !slices.Equal(p.record.headers[name], first) })
+
+	template := first[0].head
+	if found {
+		template = "{" + s.name + "}"
+	}
+
+	mapped := slices.Contains([]string{"event_id", "event_type", "aggregate_type", "aggregate_id", "created_at"}, name) && uses[0].row.headers[name] != nil
+	switch {
+	case mapped && found && name != "created_at":
+		return set("OUTBOX_COLUMN_%s=%s", strings.ToUpper(name), s.name)
+	case mapped, identity.Reserved(name), strings.HasPrefix(c.cfg.Router.Format, string(identity.CloudEvents)):
+		return do("check that consumers accept this difference, or change the ROUTER_* or OUTBOX_COLUMN_* setting from which the header comes")
+	case !headerText().MatchString(name) || (!found && !constant):
+		return do("no column has its value: if consumers need that, add name=text or name={column} to ROUTER_HEADERS, " +
+			"or make the application write it as a string to a headers column")
+	}
+
+	*entries = append(slices.DeleteFunc(*entries, func(entry string) bool {
 		configured, _, _ := strings.Cut(entry, "=")
 		return strings.TrimSpace(configured) == name
-	})
-}
-
-// headerText matches the names and constants that ROUTER_HEADERS can express.
-var headerText = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[\w.$/+;:-]{1,200}$`) })
-
-// headerTemplate returns the template for ROUTER_HEADERS that yields all these values of one header, or "".
-func headerTemplate(uses []headerUse) string {
-	first := uses[0]
-	if !headerText().MatchString(first.name) || identity.Reserved(first.name) {
-		return ""
-	}
-
-	for _, s := range first.row.sources {
-		if !slices.ContainsFunc(uses, func(u headerUse) bool { return !u.row.has(s.name, u.value) }) {
-			return "{" + s.name + "}"
-		}
-	}
-
-	if headerText().MatchString(first.text) && !slices.ContainsFunc(uses, func(u headerUse) bool { return u.value != first.value }) {
-		return first.text
-	}
-
-	return ""
+	}), name+"="+template)
+	return Step{}
 }

@@ -119,16 +119,18 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 		r.addProblem(err)
 	}
 
-	r.checkRows(ctx, conn, advice.Sample{Outbox: o, Server: info, Router: route, Format: identity.Format(cfg.Router.Format)})
+	sampled := r.checkRows(ctx, conn, advice.Sample{Outbox: o, Server: info, Router: route, Format: identity.Format(cfg.Router.Format)})
 	r.advise(ctx, conn, o, info, cfg)
+	r.Ordering, err = advice.Order(ctx, conn, o, info, sampled)
+	r.addProblem(err)
 
 	if r.Index != "" && info.Kind == "p" {
 		r.Warnings = append(r.Warnings, "The table is partitioned, so building the polling index blocks writers.")
 	}
 }
 
-// checkRows adds the warnings about the content of rows that doctor also gives.
-func (r *Report) checkRows(ctx context.Context, conn *pgx.Conn, sample advice.Sample) {
+// checkRows adds and returns the warnings about the content of rows that doctor also gives.
+func (r *Report) checkRows(ctx context.Context, conn *pgx.Conn, sample advice.Sample) []advice.Warning {
 	warnings, err := sample.Check(ctx, conn, nil)
 	if !postgres.IsTimeout(err) { // a large table may have no index on its ids
 		r.addProblem(err)
@@ -142,6 +144,7 @@ func (r *Report) checkRows(ctx context.Context, conn *pgx.Conn, sample advice.Sa
 			r.Warnings = append(r.Warnings, text+":"+postgres.ShowSQL("%s", w.SQL))
 		}
 	}
+	return warnings
 }
 
 // advise adds the warnings about row ids, the time zone and polling that doctor also gives.
@@ -155,9 +158,6 @@ func (r *Report) advise(ctx context.Context, conn *pgx.Conn, o *table.Outbox, in
 		r.Warnings = append(r.Warnings, fmt.Sprintf("%s. If %s, set the time zone of the relay's role:%s%s.",
 			zone.Text, zone.If, postgres.ShowSQL("%s", zone.SQL("relay_role")), zone.Otherwise))
 	}
-
-	r.Ordering, err = advice.Order(ctx, conn, o, info)
-	r.addProblem(err)
 
 	if cfg.Relay.Mode == relay.WAL {
 		return
