@@ -110,6 +110,36 @@ func TestBackoffGrowsAndIsCancellable(t *testing.T) {
 	})
 }
 
+func TestOnlyRepeatedChangesOfModeBackOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		last := func(n int, wait func(context.Context) bool) (took time.Duration) {
+			for range n {
+				began := time.Now()
+				wait(t.Context())
+				took = time.Since(began)
+			}
+			return took
+		}
+
+		b := newBackoff()
+		last(12, b.wait)
+		if took := last(1, b.waitToSwitch); took > backoffMin {
+			t.Errorf("the change after an outage waited %v", took)
+		}
+		if took := last(1, b.wait); took > backoffMin {
+			t.Errorf("the first failure in the new mode waited %v", took)
+		}
+		if took := last(12, b.waitToSwitch); took < backoffMax/2 {
+			t.Errorf("the last of many changes waited only %v", took)
+		}
+
+		time.Sleep(stableSession + time.Second)
+		if took := last(1, b.waitToSwitch); took > backoffMin {
+			t.Errorf("the change after a stable session waited %v", took)
+		}
+	})
+}
+
 func TestReasonsAreLabels(t *testing.T) {
 	for want, err := range map[string]error{
 		"kafka_session":       &delivery.PublishError{Err: context.Canceled},
