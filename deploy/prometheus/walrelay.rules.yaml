@@ -56,16 +56,20 @@ groups:
 
       - alert: OutboxSlotUnattended
         # Optional: it needs postgres_exporter, and so works while no relay runs. Change the pattern if REPLICATION_SLOT has another prefix.
-        # A standby's copy of a failover slot is always inactive.
+        # A standby's copy of a slot is always inactive, so it counts only if it retains at least twice as much as the primary's slot, or that is gone.
         expr: |
           max by (namespace, job, instance, database, slot_name) (
             pg_replication_slots_pg_wal_lsn_diff{slot_name=~"walrelay.*"} and pg_replication_slots_active == 0) > 1e9
-          unless on (namespace, job, instance) pg_replication_is_replica == 1
+          unless on (namespace, job, instance, database, slot_name) (
+            (pg_replication_slots_pg_wal_lsn_diff and on (namespace, job, instance) pg_replication_is_replica == 1)
+            < on (namespace, job, database, slot_name) group_left ()
+            2 * max by (namespace, job, database, slot_name) (
+              pg_replication_slots_pg_wal_lsn_diff unless on (namespace, job, instance) pg_replication_is_replica == 1))
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'No relay reads the replication slot {{ $labels.slot_name }} of database {{ $labels.database }}, which retains {{ $value | humanize1024 }}B of WAL'
-          description: 'Start a relay, or drop the slot if the relay was removed. For the state of the slot, run: walrelay doctor'
+          summary: 'No relay reads the replication slot {{ $labels.slot_name }} of database {{ $labels.database }}{{ with $labels.instance }} on {{ . }}{{ end }}, which retains {{ $value | humanize1024 }}B of WAL'
+          description: 'Start a relay, or drop the slot if the relay was removed or the server is a former primary. For the state of the slot, run: walrelay doctor'
           runbook: docs/operate/runbook.md#outboxslotunattended
 
       - alert: OutboxWALGap

@@ -519,3 +519,30 @@ tests:
         expr: sum by (slot_name) (count_over_time(ALERTS{alertname="OutboxSlotUnattended",alertstate="firing"}[16m]))
         exp_samples:
           - {labels: '{slot_name="walrelay_1of2"}', value: 6} # from the 5th minute until a relay reads it again
+
+  - name: a slot on a standby raises the alert unless it follows the primary's
+    interval: 1m
+    input_series:
+      - {series: 'pg_replication_is_replica{job="pg",instance="standby"}', values: '1x6'}
+      - {series: 'pg_replication_is_replica{job="pg",instance="primary"}', values: '0x6'}
+      - {series: 'pg_replication_slots_active{job="pg",instance="standby",database="shop",slot_name="walrelay_leftover"}', values: '0x6'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",instance="standby",database="shop",slot_name="walrelay_leftover"}', values: '2000000000x6'}
+      - {series: 'pg_replication_slots_active{job="pg",instance="primary",database="shop",slot_name="walrelay_leftover"}', values: '1x6'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",instance="primary",database="shop",slot_name="walrelay_leftover"}', values: '1000000x6'}
+      - {series: 'pg_replication_slots_active{job="pg",instance="standby",database="shop",slot_name="walrelay_copy"}', values: '0x6'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",instance="standby",database="shop",slot_name="walrelay_copy"}', values: '2100000000x6'}
+      - {series: 'pg_replication_slots_active{job="pg",instance="primary",database="shop",slot_name="walrelay_copy"}', values: '1x6'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",instance="primary",database="shop",slot_name="walrelay_copy"}', values: '2000000000x6'}
+      - {series: 'pg_replication_slots_active{job="pg",instance="standby",database="shop",slot_name="walrelay_only_here"}', values: '0x6'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",instance="standby",database="shop",slot_name="walrelay_only_here"}', values: '2000000000x6'}
+      - {series: 'pg_replication_slots_active{job="pg",instance="standby",database="shop",slot_name="walrelay_stopped"}', values: '0x6'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",instance="standby",database="shop",slot_name="walrelay_stopped"}', values: '2000000000x6'}
+      - {series: 'pg_replication_slots_active{job="pg",instance="primary",database="shop",slot_name="walrelay_stopped"}', values: '0x6'}
+      - {series: 'pg_replication_slots_pg_wal_lsn_diff{job="pg",instance="primary",database="shop",slot_name="walrelay_stopped"}', values: '2000000000x6'}
+    promql_expr_test:
+      - eval_time: 6m
+        expr: sum by (instance, slot_name) (ALERTS{alertname="OutboxSlotUnattended",alertstate="firing"})
+        exp_samples:
+          - {labels: '{instance="standby",slot_name="walrelay_leftover"}', value: 1}
+          - {labels: '{instance="standby",slot_name="walrelay_only_here"}', value: 1}
+          - {labels: '{instance="primary",slot_name="walrelay_stopped"}', value: 1}
