@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 )
@@ -16,6 +17,7 @@ const (
 	// After a failed batch, its partition handles events singly for this multiple of the time that was lost.
 	// Partitions that update the same rows would otherwise spend most of their time in deadlocks.
 	failedBatchFactor = 10
+	maxBlockedKeys    = 10_000 // that a partition remembers
 )
 
 // batchPace decides how many events of a partition share the next transaction. A batch claims all its events
@@ -50,7 +52,7 @@ func (b *batchPace) failed(events int, took time.Duration, now time.Time) {
 }
 
 // handleBatchFunc is the type of session.handleBatch.
-type handleBatchFunc func(context.Context, *partition, []*queuedEvent) bool
+type handleBatchFunc func(context.Context, *partition, []*queuedEvent) error
 
 // batches returns handleBatch, or nil if each event has its own transaction.
 func (s *session[Tx]) batches() handleBatchFunc {
@@ -60,24 +62,46 @@ func (s *session[Tx]) batches() handleBatchFunc {
 	return s.handleBatch
 }
 
-// handleBatch reports whether it has handled all of events in one transaction. A failure counts as no try, because
-// the event that caused it is unknown. That includes a blocked key and an invalid id, which session.handle deals with.
-func (s *session[Tx]) handleBatch(ctx context.Context, p *partition, events []*queuedEvent) bool {
-	claimed, took, err := s.attemptBatch(ctx, events)
-	if err != nil {
+// handleBatch handles all of events in one transaction, or returns errBatchFailed or errServerChanged. A failure counts
+// as no try, because the event that caused it is unknown. That includes an invalid id, which session.handle deals with.
+func (s *session[Tx]) handleBatch(ctx context.Context, p *partition, events []*queuedEvent) error {
+	claimed, took, err := s.on(p.server).attemptBatch(ctx, events)
+	switch {
+	case errors.Is(err, errServerChanged):
+		return err
+	case errors.Is(err, ErrWaits) && p.leaveOutBlocked(events, err):
+		return errBatchFailed // no handler has run, so the next batch follows at once
+	case err != nil:
 		p.pace.failed(len(events), took, time.Now())
 		if ctx.Err() == nil {
 			s.logFailedBatch(events, err)
 		}
-		return false
+		return errBatchFailed
 	}
 
 	p.pace.committed(len(events), took, s.batchTimeout, s.batchSize)
 	if claimed > 0 {
 		s.endFailureRun(p)
 	}
+	return nil
+}
+
+// leaveOutBlocked keeps the key whose claim has failed with err out of the next batches. It reports whether err names one of events.
+func (p *partition) leaveOutBlocked(events []*queuedEvent, err error) bool {
+	message := err.Error()
+	i := slices.IndexFunc(events, func(e *queuedEvent) bool { return e.Key != nil && namesBlockedEvent(message, e.ID) })
+	if i < 0 {
+		return false
+	}
+
+	if len(p.blocked) >= maxBlockedKeys {
+		clear(p.blocked)
+	}
+	p.blocked[string(events[i].Key)] = true
 	return true
 }
+
+func (p *partition) isBlocked(e *queuedEvent) bool { return e.Key != nil && p.blocked[string(e.Key)] }
 
 func (s *session[Tx]) logFailedBatch(events []*queuedEvent, err error) {
 	first := events[0]
@@ -206,7 +230,7 @@ func (in *Inbox[Tx]) claimBatch(ctx context.Context, tx Tx, events []*queuedEven
 	defer stop()
 
 	var isNew string
-	if err := in.row(ctx, tx, query, in.consumer, ids.String(), topics.String(), keys.String(), sources.String()).Scan(&isNew); err != nil {
+	if err := in.call(ctx, tx, &isNew, query, in.consumer, ids.String(), topics.String(), keys.String(), sources.String()); err != nil {
 		return nil, fmt.Errorf("claim: %w", explain(err))
 	}
 

@@ -256,6 +256,50 @@ func TestBadEventOfABatchBlocksOnlyItsKey(t *testing.T) {
 	})
 }
 
+func TestOnlyABlockedKeyLeavesTheBatch(t *testing.T) {
+	eachForm(t, func(t *testing.T, env *batchEnv) {
+		env.db.Exec(t, `SELECT inbox_set_aside('billing', k || '0', 'orders', k, null, null, 'bug') FROM unnest('{x,y}'::text[]) k`)
+		env.produce(t, orders("a1  a2 x1 b1 y1 x2 a3 b2  x3 a4 y2 b3")...)
+		stop := env.run(t, batchConsumer{size: 4, before: func(_ context.Context, _ execFunc, e inbox.Event) error {
+			if e.ID[1] == '0' {
+				return errBug
+			}
+			return nil
+		}})
+		env.await(t, transactions, "a1 | a2 b1 a3 b2 | a4 b3")
+		env.await(t, deadLetterIDs, "x0 y0 x1 y1 x2 x3 y2")
+		stop()
+
+		env.run(t, batchConsumer{})
+		env.await(t, `SELECT string_agg(event, ' ' ORDER BY left(event, 1), nr) FROM effects WHERE event > 'x'`, "x0 x1 x2 x3 y0 y1 y2")
+	})
+}
+
+// The batch has committed a3, but x1 is neither handled nor stored.
+func TestOffsetStopsAtAnEventThatWasLeftOut(t *testing.T) {
+	eachForm(t, func(t *testing.T, env *batchEnv) {
+		env.db.Exec(t, `SELECT inbox_set_aside('billing', 'x0', 'orders', 'x', null, null, 'bug');
+			CREATE FUNCTION hang() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN new; END';
+			CREATE TRIGGER hang BEFORE INSERT ON inbox_dead_letter FOR EACH ROW EXECUTE FUNCTION hang()`)
+		_, err := env.db.Connect(t).Exec(t.Context(), `SELECT pg_advisory_lock(1)`)
+		check(t, err)
+
+		env.produce(t, orders("a1 a2 x1 a3")...)
+		stop := env.run(t, batchConsumer{before: func(_ context.Context, _ execFunc, e inbox.Event) error {
+			if e.ID == "x0" {
+				return errBug
+			}
+			return nil
+		}})
+		env.await(t, transactions, "a1 | a2 a3")
+		env.await(t, lockWaiters+` AND wait_event = 'advisory'`, "1")
+		stop()
+		if got := env.committedOffset(t); got != 2 {
+			t.Errorf("committed offset %d, want 2", got)
+		}
+	})
+}
+
 func TestBatchIsLimitedInBytes(t *testing.T) {
 	eachForm(t, func(t *testing.T, env *batchEnv) {
 		records := orders("a1 a2 a3 a4 a5 a6 a7")

@@ -67,7 +67,7 @@ func TestExpiredBatchStartsNoFurtherEvent(t *testing.T) {
 			s.inbox.singleConn = singleConn
 			s.inbox.row = func(context.Context, struct{}, string, ...any) interface{ Scan(...any) error } { return allNew{} }
 
-			if s.handleBatch(t.Context(), &partition{}, slices.Repeat([]*queuedEvent{{}}, 10)) {
+			if s.handleBatch(t.Context(), &partition{}, slices.Repeat([]*queuedEvent{{}}, 10)) == nil {
 				t.Error("the batch was committed")
 			}
 			if want := []bool{false, false, !singleConn}; !slices.Equal(canceled, want) || !strings.Contains(log.String(), "exceeded BatchTimeout") {

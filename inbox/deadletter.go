@@ -33,8 +33,8 @@ func (in *Inbox[Tx]) storeDeadLetter(ctx context.Context, e Event, id, reason st
 		defer stop()
 
 		var one int
-		row := in.row(ctx, tx, in.calls.setAside, in.consumer, id, e.Topic, encodeKey(e.Key), e.Payload, encodeHeaders(e.Headers), validText(reason))
-		if err := row.Scan(&one); err != nil {
+		err := in.call(ctx, tx, &one, in.calls.setAside, in.consumer, id, e.Topic, encodeKey(e.Key), e.Payload, encodeHeaders(e.Headers), validText(reason))
+		if err != nil {
 			return fmt.Errorf("dead-letter event %s: %w", id, explain(err))
 		}
 		return nil

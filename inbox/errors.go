@@ -18,6 +18,9 @@ var (
 	errNoID       = errors.New("it has no id: its record lacks the header event_id")
 	errNoHandler  = errors.New("inbox: Consumer.Handle is nil: set it or HandleBatch")
 	errConnClosed = errors.New("a single connection does not reconnect; use a pool")
+
+	errServerChanged = errors.New("the database has been restarted, restored or replaced")
+	errBatchFailed   = errors.New("the batch was rolled back")
 )
 
 // Permanent wraps an error of Consumer.Handle to say that trying again at once is pointless, as with
@@ -90,6 +93,28 @@ func blockingRow(blocked error) (rowID int64, named bool) {
 	}
 	rowID, err := strconv.ParseInt(match[1], 10, 64)
 	return rowID, err == nil
+}
+
+// namesBlockedEvent reports whether the message of an ErrWaits is about the event id.
+func namesBlockedEvent(message, id string) bool {
+	return strings.Contains(message, "event "+id+" is blocked")
+}
+
+// refusal is the error of a statement that the server has rejected for another reason than an outage, a failover or a conflict.
+type refusal struct{ error }
+
+func (e refusal) Unwrap() error { return e.error }
+
+func isRefusal(err error) bool { return errors.As(err, new(refusal)) }
+
+// markRefusal wraps the error of a statement if it is a refusal.
+func markRefusal(err error) error {
+	state := sqlState(err)
+	shutdown := strings.HasPrefix(state, "57P")
+	if state == "" || shutdown || state == pgerrcode.ReadOnlySQLTransaction || pgerrcode.IsConnectionException(state) || pgerrcode.IsTransactionRollback(state) {
+		return err
+	}
+	return refusal{err}
 }
 
 // isFatal reports whether the inbox is misconfigured or has lost its only connection, so that retrying cannot help.

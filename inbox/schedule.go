@@ -17,12 +17,7 @@ func newSchedule(interval time.Duration) *schedule {
 
 // startEarly brings the next run forward, unless the last one was early too. Early runs are therefore
 // at least an interval apart.
-func (s *schedule) startEarly() {
-	select {
-	case s.early <- struct{}{}:
-	default:
-	}
-}
+func (s *schedule) startEarly() { notify(s.early) }
 
 // run repeats task until it fails or ctx is done.
 func (s *schedule) run(ctx context.Context, task func(context.Context) error) error {

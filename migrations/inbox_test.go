@@ -273,6 +273,7 @@ func TestFunctionsUpgradeAndRollBack(t *testing.T) {
 		claims(t, service, true, `'c', '9', 'orders', 'k', 'shop'`)
 		expect(t, owner, deadLetterIDs, "NULL")
 		expect(t, service, `inbox_prune_consumer('c', '1 day')`, "0")
+		expect(t, service, `inbox_positions('c', 'g', '[]')->'positions'`, "[]")
 		text(t, service, `outbox_append('Order', '1', 'Created', '{}')`)
 
 		installFirstVersion(t, owner, o)
@@ -284,12 +285,28 @@ func TestFunctionsUpgradeAndRollBack(t *testing.T) {
 	})
 }
 
+func TestPositionDecreasesOnlyByAReset(t *testing.T) {
+	t.Parallel()
+	conn := database(t).Connect(t)
+	installInbox(t, conn)
+	store := func(group, update, want string) {
+		t.Helper()
+		expect(t, conn, `jsonb_path_query_array(inbox_positions('c', '`+group+`', '[{"topic": "t", "partition": 0, `+update+`}]'), '$.positions[*].offset')`, want)
+	}
+
+	store("g", `"topic_id": "1", "offset": 7`, "[7]")
+	store("g", `"topic_id": "1", "offset": 5`, "[7]")
+	store("other", `"topic_id": "1", "offset": 9`, "[9]")
+	store("g", `"topic_id": "1", "offset": 5, "reset": true`, "[5]")
+	expect(t, conn, `select count(*) from inbox_position where consumer = ''`, "1")
+}
+
 func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 	t.Parallel()
 	db := database(t)
 	owner, _ := withFunctions(t, db, defaults(t))
 	for page, want := range map[string]string{
-		"consumers": "inbox_claim 4, inbox_next 1, inbox_prune_consumer 1, inbox_set_aside 1",
+		"consumers": "inbox_claim 4, inbox_next 1, inbox_positions 1, inbox_prune_consumer 1, inbox_set_aside 1",
 		"producers": "outbox_append 8, outbox_append_many 3",
 	} {
 		doc, err := os.ReadFile("../docs/events/" + page + ".md")

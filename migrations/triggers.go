@@ -37,7 +37,7 @@ func UnsafeTriggers(ctx context.Context, conn *pgx.Conn, table outbox.Table) (al
 		events    int
 	}{
 		{appendName, []string{table.SQL()}, insertEvent},
-		{inboxName, []string{inbox(""), inbox("_dead_letter"), inbox("_origin")}, anyEvent},
+		{inboxName, []string{inbox(""), inbox("_dead_letter"), inbox("_origin"), inbox("_position")}, anyEvent},
 	} {
 		installed, err := functionsExist(ctx, conn, Options{Table: table}, Migration{Name: writer.migration})
 		if err != nil {

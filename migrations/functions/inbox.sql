@@ -8,7 +8,7 @@
 --
 --   grant execute on function {{.ClaimSQL}}(text, text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text, text),
 --     {{.ClaimSQL}}(text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text),
---     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}} to <role>;
+--     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}}, {{.PositionsSQL}} to <role>;
 --
 -- An existing table is not altered. It needs a unique key on (event_id) or (consumer, event_id).
 -- The columns consumer, topic and processed_at are filled in if it has them.
@@ -21,6 +21,8 @@ declare
   inbox constant pg_catalog.text := {{.InboxLiteral}};
   dead_letters constant pg_catalog.text := {{.DeadLettersLiteral}};
   origins constant pg_catalog.text := {{.OriginsLiteral}};
+  position_table constant pg_catalog.text := {{.PositionTableLiteral}};
+  positions constant pg_catalog.text := {{.PositionsLiteral}};
   claim constant pg_catalog.text := {{.ClaimLiteral}};
   set_aside constant pg_catalog.text := {{.SetAsideLiteral}};
   next constant pg_catalog.text := {{.NextLiteral}};
@@ -103,13 +105,13 @@ begin
 {{.SearchPath}}
 
   declare
-    written_tables constant pg_catalog.regclass[] := array[target, to_regclass(dead_letters), to_regclass(origins)];
+    written_tables constant pg_catalog.regclass[] := array[target, to_regclass(dead_letters), to_regclass(origins), to_regclass(position_table)];
     written_events constant integer := -1; -- all
 {{.CheckTriggers}}
 
   -- The triggers of a table that another role has created under one of these names would run as the inbox's owner.
   select oid::regclass::text into item from pg_class
-  where oid in (to_regclass(dead_letters), to_regclass(origins)) and not pg_has_role(relowner, owner, 'member');
+  where oid in (to_regclass(dead_letters), to_regclass(origins), to_regclass(position_table)) and not pg_has_role(relowner, owner, 'member');
   if found then
     raise exception 'cannot install %: % belongs to another role than %: if it is part of this inbox, run ALTER TABLE % OWNER TO %',
       {{.ClaimText}}, item, target, item, owner;
@@ -153,6 +155,22 @@ begin
         processed_at timestamptz not null,
         primary key (consumer, event_id))', origins);
     execute format('alter table %s owner to %s', origins, owner);
+  end if;
+
+  -- How far the Go consumer has handled each partition. A restore takes these rows back together with the effects.
+  -- The row without a consumer has the database's random id in topic_id.
+  if to_regclass(position_table) is null then
+    execute format('create table %s (
+        consumer text collate "C" not null,
+        consumer_group text collate "C" not null,
+        topic text collate "C" not null,
+        topic_id text collate "C" not null,
+        partition integer not null,
+        next_offset bigint not null,
+        stored_at timestamptz not null,
+        primary key (consumer, consumer_group, topic, topic_id, partition))', position_table);
+    execute format('create unique index on %s (consumer) where consumer = %L', position_table, '');
+    execute format('alter table %s owner to %s', position_table, owner);
   end if;
 
   -- A claim that commits by itself loses the event if the consumer crashes before the effect. In
@@ -214,7 +232,7 @@ $body$, {{.ClaimText}} || ' was called outside of a transaction: the event would
   functions := array[same_origin || '(text, text, text, text)', original_id || '(text, text, jsonb)', is_claimed || '(text, text, text, text)',
     claim || '(text, text, text, text)', claim || '(text, uuid, text, text)', claim || '(text, text, text, text, text)',
     claim || '(text, uuid, text, text, text)', set_aside || '(text, text, text, text, bytea, jsonb, text)', next || '(text, bigint)',
-    first_of_key || '(text, text, text)'];
+    first_of_key || '(text, text, text)', positions || '(text, text, jsonb)'];
   if 'processed_at' = any (columns) then
     functions := functions || array[prune || '(interval, integer)', prune_consumer || '(text, interval, integer)'];
   end if;
@@ -389,6 +407,33 @@ begin
 end
 $body$, dead_letters, format(key_hash, 'e.key', 'e.topic', 'e.consumer'), format(key_hash, 'l.key', 'l.topic', 'l.consumer')));
 
+  -- Stores the given positions, and returns all of the group. The id is created here, so that a copy of the schema gets its own.
+  -- After the timeout, the consumer continues without positions.
+  execute format('create or replace function %s(consumer text, consumer_group text, updates jsonb)
+    returns jsonb language plpgsql %s set lock_timeout = 2000 as %L', positions, definer, format($body$
+#variable_conflict use_column
+declare
+  u pg_catalog.record;
+begin
+  insert into %1$s values ('', '', '', pg_catalog.gen_random_uuid()::text, 0, 0, pg_catalog.now()) on conflict do nothing;
+  for u in
+    select * from pg_catalog.jsonb_to_recordset($3) r (topic text, topic_id text, partition integer, "offset" bigint, reset boolean)
+    where $1 <> '' order by topic, partition
+  loop
+    insert into %1$s as p values ($1, $2, u.topic, u.topic_id, u.partition, u."offset", pg_catalog.now())
+    on conflict (consumer, consumer_group, topic, topic_id, partition) do update
+    set next_offset = excluded.next_offset, stored_at = excluded.stored_at where u.reset or p.next_offset <= excluded.next_offset;
+  end loop;
+  return pg_catalog.jsonb_build_object(
+    'database', (select p.topic_id from %1$s p where p.consumer = ''),
+    'now', (extract(epoch from pg_catalog.now()) * 1000::numeric)::bigint,
+    'positions', array(
+      select pg_catalog.jsonb_build_object('topic', p.topic, 'topic_id', p.topic_id, 'partition', p.partition, 'offset', p.next_offset,
+        'at', (extract(epoch from p.stored_at) * 1000::numeric)::bigint)
+      from %1$s p where p.consumer = $1 and p.consumer_group = $2));
+end
+$body$, position_table));
+
   for f in
     select * from (values (prune, '', 'true'),
       (prune_consumer, 'consumer text, ', case when 'consumer' = any (columns) then 'i.consumer operator(pg_catalog.=) $1' else 'true' end))
@@ -422,6 +467,7 @@ $body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origin
   for f in
     select * from (values (claim || '(text, text, text, text, text)', claim || '(text, text, text, text)'),
       (claim || '(text, uuid, text, text, text)', claim || '(text, uuid, text, text)'),
+      (positions || '(text, text, jsonb)', claim || '(text, text, text, text)'),
       (first_of_key || '(text, text, text)', is_claimed || '(text, text, text, text)'),
       (prune_consumer || '(text, interval, integer)', prune || '(interval, integer)')) v (signature, model)
     where signature = any (added) and model <> all (added)

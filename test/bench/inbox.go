@@ -104,7 +104,7 @@ func (d *database) inboxPool(ctx context.Context) (*pgxpool.Pool, error) {
 		"CREATE TABLE handled (nr bigint GENERATED ALWAYS AS IDENTITY, key text, n int)",
 		"CREATE ROLE " + role + " LOGIN",
 		"GRANT INSERT ON handled TO " + role,
-		"GRANT EXECUTE ON FUNCTION inbox_claim(text, text, text, text), inbox_set_aside, inbox_next TO " + role,
+		"GRANT EXECUTE ON FUNCTION inbox_claim(text, text, text, text), inbox_set_aside, inbox_next, inbox_positions TO " + role,
 	}
 	if d.socket == secure {
 		statements = append(statements, harness.RequirePasswordSQL(role))

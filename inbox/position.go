@@ -1,0 +1,137 @@
+package inbox
+
+import (
+	"encoding/json"
+	"time"
+)
+
+// noOffset stands for an offset that is not known yet.
+const noOffset = -1
+
+// checkpoint says that a database has the effects or dead letters of a partition's events before Offset.
+type checkpoint struct {
+	Offset int64 `json:"offset"`
+	At     int64 `json:"at"` // Unix milliseconds, by the database's clock
+}
+
+// receipt is the metadata of a committed offset. It tells the partition's next owner what the database must have.
+type receipt struct {
+	Database string `json:"walrelay_database"` // the database's random id; empty if there is no receipt
+	TopicID  string `json:"topic_id"`
+	// Committed is the offset that the receipt came with. A tool that resets the offset may preserve its metadata.
+	Committed int64 `json:"committed"`
+	// Stored is the last position that was stored, or noOffset. It can be below Committed, because a rebalance
+	// or a shutdown does not wait for the database.
+	Stored int64 `json:"stored"`
+	// Server is where the events after Stored were handled. Another server may lack them.
+	Server string `json:"server"`
+	// First is where consumption began. It is the position in a backup that is older than the partition's row.
+	First checkpoint `json:"first"`
+	// Lapsed is set while positions cannot be stored, so that Stored may be arbitrarily old.
+	Lapsed bool `json:"lapsed,omitempty"`
+}
+
+// parseReceipt returns the zero value if a Consumer has not committed this offset.
+func parseReceipt(offset int64, metadata *string) receipt {
+	var r receipt
+	if metadata == nil || json.Unmarshal([]byte(*metadata), &r) != nil || r.Committed != offset {
+		return receipt{}
+	}
+	return r
+}
+
+// metadata returns r as the metadata of offset.
+func (r receipt) metadata(offset int64) *string {
+	r.Committed = offset
+	text, _ := json.Marshal(r) // cannot fail for these types
+	return new(string(text))
+}
+
+// position is the progress of a partition during one assignment. dispatcher.mu guards it.
+type position struct {
+	id      partitionID
+	topicID string // empty until it has been looked up
+	next    int64  // the offset of the first unfinished event
+	receipt receipt
+	server  string // on which its events are handled; see serverSQL
+
+	waiting bool // no event may be handled until the next comparison with the database
+	stored  bool // the position has been stored during this assignment
+	seeking bool // the client has yet to return to next
+	revoked bool
+}
+
+// verdict is the result of comparing a position with the database.
+type verdict int
+
+const (
+	inSync verdict = iota
+	rewind
+
+	// The database is or may be behind, but the consumer continues.
+	committedByOther
+	otherDatabase
+	olderThanKeep
+	rewindDisabled
+)
+
+// rewindPolicy has the fields of Consumer that restrict a rewind.
+type rewindPolicy struct {
+	keep     time.Duration
+	disabled bool
+}
+
+// compare returns what to do about p, and the database's position, whose offset is noOffset if it has none.
+func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, checkpoint) {
+	r := p.receipt
+	has, found := db.find(p)
+	ours := r.Database != "" && r.TopicID == p.topicID
+	proven := ours && r.Database == db.Database
+	if proven && (!found || r.Stored == noOffset) { // a row would be from before a reset of the offset
+		has = r.First
+	}
+
+	switch {
+	case has.Offset >= p.next, !ours && !found:
+		return inSync, has
+	case !ours:
+		return committedByOther, has
+	case !proven:
+		return otherDatabase, has
+	}
+
+	lost := has.Offset < r.Stored
+	moved := r.Server != db.server && !r.Lapsed
+	switch {
+	case !lost && !moved:
+		return inSync, has
+	case policy.keep > 0 && db.Now-has.At >= policy.keep.Milliseconds():
+		return olderThanKeep, has
+	case policy.disabled:
+		return rewindDisabled, has
+	}
+	return rewind, has
+}
+
+// adopt records the result of compare.
+func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
+	r := &p.receipt
+	switch {
+	case v == rewind:
+		p.next = has.Offset
+		p.seeking = true
+		r.Stored = min(r.Stored, has.Offset)
+	case v != inSync || r.Database != db.Database || r.TopicID != p.topicID || p.next == noOffset:
+		*r = receipt{Database: db.Database, TopicID: p.topicID, Stored: noOffset, First: checkpoint{Offset: p.next, At: db.Now}}
+		p.stored = false
+	}
+	r.Server = db.server
+}
+
+// startAt records the first fetched offset of a partition that had no committed one.
+func (p *position) startAt(offset int64) {
+	if p.next == noOffset {
+		p.next = offset
+		p.receipt.First.Offset = offset
+	}
+}

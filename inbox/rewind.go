@@ -1,0 +1,211 @@
+package inbox
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const (
+	refreshEvery      = time.Minute            // an idle partition's position must stay younger than Keep
+	compareRetryPause = 500 * time.Millisecond // short, because no event of a waiting partition is handled
+	logStartTimeout   = 5 * time.Second        // for which an unavailable partition can delay the polling of the others
+)
+
+// rewinder keeps the partitions' positions in the database, and returns a partition to its stored position if the
+// database has lost later events. One goroutine runs it, for which a rebalance never waits.
+//
+// A partition waits for a comparison with the database when it is assigned, and when a claim finds another server.
+type rewinder[Tx any] struct {
+	inbox  *Inbox[Tx]
+	client *groupClient
+	queues *dispatcher
+	policy rewindPolicy
+	log    *slog.Logger
+
+	lastWarning string
+}
+
+// run compares and stores the positions before each periodic commit of the offsets, and whenever a partition waits.
+func (r *rewinder[Tx]) run(ctx context.Context) error {
+	ticker := time.NewTicker(r.client.commitEvery)
+	defer ticker.Stop()
+
+	for {
+		var retry <-chan time.Time
+		if r.queues.anyWaiting() {
+			retry = time.After(compareRetryPause)
+		}
+
+		commitDue := false
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-r.queues.compareDue:
+		case <-retry:
+		case <-ticker.C:
+			commitDue = true
+		}
+
+		err := r.sync(ctx)
+		if errors.Is(err, errConnClosed) || ctx.Err() != nil {
+			return err
+		}
+		r.warn(err)
+
+		if commitDue {
+			notify(r.client.commitDue)
+		}
+	}
+}
+
+func (r *rewinder[Tx]) sync(ctx context.Context) error {
+	// What is read below can be outdated for a partition that is assigned later.
+	positions := r.queues.positions()
+	if len(positions) == 0 {
+		return nil
+	}
+	positions, lookupErr := r.lookUpTopics(ctx, positions)
+
+	db, err := r.inbox.positions(ctx, r.client.group)
+	if isRefusal(err) {
+		r.queues.lapse(positions, db.server)
+	}
+	if err != nil {
+		return err
+	}
+
+	updates, findings := r.queues.compare(r.client.Client, positions, db, r.policy)
+	r.report(findings)
+	if len(updates) == 0 {
+		return lookupErr
+	}
+
+	_, err = r.inbox.on(db.server).positions(ctx, r.client.group, updates...)
+	if isRefusal(err) {
+		r.queues.lapse(positions, db.server)
+	}
+	if err != nil {
+		return err
+	}
+
+	r.queues.markStored(positions, updates)
+	return lookupErr
+}
+
+// lookUpTopics returns those of positions whose topic id is known. Before Kafka 2.8, all ids are zero.
+func (r *rewinder[Tx]) lookUpTopics(ctx context.Context, positions []*position) ([]*position, error) {
+	unknown := func(p *position) bool { return p.topicID == "" } // only this goroutine uses the field
+	byTopic := map[string][]*position{}
+	for _, p := range positions {
+		if unknown(p) {
+			byTopic[p.id.topic] = append(byTopic[p.id.topic], p)
+		}
+	}
+	if len(byTopic) == 0 {
+		return positions, nil
+	}
+
+	request := kmsg.NewPtrMetadataRequest()
+	for topic := range byTopic {
+		request.Topics = append(request.Topics, kmsg.MetadataRequestTopic{Topic: &topic})
+	}
+	response, err := request.RequestWith(ctx, r.client)
+	if err != nil {
+		return slices.DeleteFunc(positions, unknown), fmt.Errorf("look up the topics' ids: %w", err)
+	}
+
+	for _, topic := range response.Topics {
+		if len(topic.Partitions) == 0 {
+			continue // it has been deleted, or this broker does not know it yet
+		}
+		for _, p := range byTopic[*topic.Topic] {
+			p.topicID = hex.EncodeToString(topic.TopicID[:])
+		}
+	}
+	return slices.DeleteFunc(positions, unknown), nil
+}
+
+// warn logs an error of sync, unless the previous one was the same.
+func (r *rewinder[Tx]) warn(err error) {
+	if err == nil || errors.Is(err, errServerChanged) {
+		r.lastWarning = ""
+		return
+	}
+	if err.Error() == r.lastWarning {
+		return
+	}
+	r.lastWarning = err.Error()
+
+	if !isRefusal(err) {
+		r.log.Warn("cannot compare the offsets with the database; will retry", "error", err)
+		return
+	}
+
+	remedy := installHint
+	switch sqlState(err) {
+	case pgerrcode.InsufficientPrivilege:
+		remedy = "GRANT EXECUTE ON FUNCTION " + r.inbox.positionFunction + " TO the consumer's role"
+	case pgerrcode.LockNotAvailable:
+		remedy = "end the transaction that locks " + r.inbox.positionTable
+	}
+	r.log.Warn("cannot store the partitions' positions, so the consumer may not rewind after a restore of its database", "error", err, "remedy", remedy)
+}
+
+// report logs one line for all partitions with the same verdict.
+func (r *rewinder[Tx]) report(findings map[verdict][]string) {
+	const remedy = "if the database has lost events, stop the consumers and reset the group's offsets to a time before the first of them"
+	if partitions := findings[rewind]; partitions != nil {
+		r.log.Warn("the database is behind the consumer's offsets, as after a restore, failover or restart; rewinding to its positions", "partitions", partitions)
+	}
+	if partitions := findings[committedByOther]; partitions != nil {
+		r.log.Warn("the database is behind offsets that a reset or another program has committed; not rewinding", "partitions", partitions, "remedy", remedy)
+	}
+
+	for v, reason := range map[verdict]string{
+		otherDatabase:  "the offsets were committed with another database, or the backup is older than the first stored position",
+		olderThanKeep:  "the positions are older than Consumer.Keep, so the claims of later events may have been pruned",
+		rewindDisabled: "Consumer.DisableRewind is set",
+	} {
+		if partitions := findings[v]; partitions != nil {
+			r.log.Error("the database is behind the consumer's offsets, and may have lost events; not rewinding",
+				"reason", reason, "partitions", partitions, "remedy", remedy)
+		}
+	}
+}
+
+// logStarts returns the first offset that Kafka still has of each partition for which it answers.
+func logStarts(ctx context.Context, client *kgo.Client, positions []*position) map[partitionID]int64 {
+	ctx, cancel := context.WithTimeout(ctx, logStartTimeout)
+	defer cancel()
+
+	request := kmsg.NewPtrListOffsetsRequest()
+	for _, p := range positions {
+		earliest := kmsg.NewListOffsetsRequestTopicPartition()
+		earliest.Partition = p.id.number
+		earliest.Timestamp = -2
+		request.Topics = append(request.Topics, kmsg.ListOffsetsRequestTopic{Topic: p.id.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{earliest}})
+	}
+
+	starts := map[partitionID]int64{}
+	response, _ := request.RequestWith(ctx, client) // after an error, it has the answers of the other brokers
+	if response == nil {
+		return starts
+	}
+	for _, topic := range response.Topics {
+		for _, p := range topic.Partitions {
+			if p.ErrorCode == 0 {
+				starts[partitionID{topic.Topic, p.Partition}] = p.Offset
+			}
+		}
+	}
+	return starts
+}
