@@ -39,13 +39,13 @@ func (w *Window) copyRow(ev *outbox.Event, row checkpoint.Row, token uint64) {
 		c.record = r.options.EncodeRow()
 	}
 
-	c.bytes = int64(int(unsafe.Sizeof(*c)) + detach(&c.event) + cap(c.record))
+	c.bytes = int64(int(unsafe.Sizeof(*c)) + Detach(&c.event) + cap(c.record))
 	r.copies = append(r.copies, c)
 	r.bytes += c.bytes
 }
 
-// detach gives an event its own copy of the source's buffers, and returns the size of that copy.
-func detach(ev *outbox.Event) (size int) {
+// Detach gives an event its own copy of the source's buffers, and returns the size of that copy.
+func Detach(ev *outbox.Event) (size int) {
 	ev.Columns = slices.Clone(ev.Columns)
 	fields := []*[]byte{&ev.IDText, &ev.Ref, &ev.AggregateType, &ev.AggregateID, &ev.EventType, &ev.PartitionKey, &ev.Topic, &ev.Payload, &ev.Headers}
 	for i := range ev.Columns {

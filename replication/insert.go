@@ -214,7 +214,7 @@ func (s *session) publish(r *streamedRow) (err error) {
 	token := s.tracker.Add(r.id, r.event.Size)
 	if rejection == nil {
 		r.event.Position = r.at
-		s.observe(r.event, token)
+		s.observe(r, token)
 		rejection, err = s.window.Produce(r.event, r.id, token)
 		if err != nil {
 			return err
@@ -228,9 +228,9 @@ func (s *session) publish(r *streamedRow) (err error) {
 }
 
 // observe takes the samples behind the latency metric and the warnings about updated and deleted rows.
-func (s *session) observe(ev *outbox.Event, token uint64) {
+func (s *session) observe(r *streamedRow, token uint64) {
 	if !s.decoder.Outdated() {
-		s.updates.sample(ev)
+		s.updates.sample(r, s.txn.begin.XID)
 	}
 	if s.firstLive.Load() == 0 && s.live() {
 		s.firstLive.Store(token)

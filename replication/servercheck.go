@@ -31,6 +31,9 @@ func (st *settling) runPeriodic(ctx context.Context) error {
 		*request <- st.trusted.Load()
 	}
 
+	if err := st.storeHabit(ctx, st.sql); err != nil {
+		return err
+	}
 	if err := st.deletions.Run(ctx, st.sql, st.outbox, st.shared.DeadLetters); err != nil {
 		return err
 	}

@@ -66,7 +66,7 @@ func (st *settling) checkBatch(ctx context.Context, batch []checkpoint.Pending) 
 		return delivery.ErrColumnsChanged // a dead letter copies only the columns that the session knows
 	}
 
-	if err := st.updates.compare(ctx, st.sql, st.source, st.info); err != nil {
+	if err := st.compareSample(ctx); err != nil {
 		return err
 	}
 	return st.reportSharedIDs(ctx, batch)

@@ -72,6 +72,7 @@ type Source struct {
 
 	readsCommitted bool
 	types          typeChecks
+	habit          habit
 
 	verified      atomic.Bool // Verify has opened a replication connection
 	warnedChanged atomic.Bool
@@ -122,7 +123,7 @@ func New(o Options) *Source {
 		onTakeoverRequest: o.OnTakeoverRequest, readsCommitted: o.ReadsCommitted,
 		sweep: o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}
-	src.types.states = make(map[eventType]typeState)
+	src.types.states = make(map[eventType]*typeState)
 	src.timeout.value = minSenderTimeout
 	src.next.discarded = make(map[checkpoint.Row]bool)
 	src.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})

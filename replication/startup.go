@@ -51,6 +51,9 @@ func (su *startup) open(ctx context.Context) (err error) {
 	if err := cmp.Or(identified.Wait(), err); err != nil {
 		return err
 	}
+	if err := su.loadHabit(ctx); err != nil {
+		return err
+	}
 	if err := su.outbox.DryRunOne(ctx, su.sql, su.info); err != nil {
 		return err
 	}
@@ -142,6 +145,7 @@ func (su *startup) identifyServer(ctx context.Context) error {
 func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 	s := &session{scope: su.scope, resume: su.resume, decoder: su.newDecoder()}
 	s.lookup = lookup{outbox: su.outbox, info: &su.info, shared: su.shared, connect: su.connectSameServer, resume: s.resumeReading, record: s.decoder.TextRecord}
+	s.lookup.aheadBytes = su.source.heldBytes / 2
 	s.overlap, err = su.handover.Complete(ctx, &s.lookup)
 	if err != nil {
 		return nil, err

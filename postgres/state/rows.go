@@ -34,6 +34,7 @@ const (
 
 	ignoredRow rowKind = 66048 // Ignored, as JSON
 	trialRow   rowKind = 66304 // Trial: any text while it is open
+	habitRow   rowKind = 66560 // Habit, as one of habitTexts
 
 	// Copies of the SlotRecord that earlier releases wrote while its usual row was locked. They are only read.
 	firstSpareRow rowKind = 69632

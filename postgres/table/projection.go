@@ -75,3 +75,9 @@ func NewProjection(outbox outbox.Columns, columns []decoder.Column, limit int) P
 	p.converted = strings.Join(converted, ", ") + ", stored, walrelay_number, walrelay_filled"
 	return p
 }
+
+// With returns a Projection whose BatchSQL also passes on these columns of its query.
+func (p Projection) With(columns string) Projection {
+	p.converted += ", " + columns
+	return p
+}

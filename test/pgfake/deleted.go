@@ -17,6 +17,16 @@ func (s *Server) handleDeletedRows() {
 		},
 	})
 
+	// No event matches its row, so no habit is ever stored.
+	s.Handle(Statement{
+		Match: Tagged("habit-read"), Params: []uint32{text}, Columns: []Column{{"habit", text}},
+		Run: func(*Call) ([][]any, error) { return [][]any{{""}}, nil },
+	})
+	s.Handle(Statement{
+		Match: Tagged("unchanged-rows"), Columns: []Column{{"unchanged", pgtype.BoolOID}},
+		Run: func(*Call) ([][]any, error) { return [][]any{{false}}, nil },
+	})
+
 	s.Handle(Statement{ // as with track_counts=off
 		Match:   Tagged("write-statistics"),
 		Columns: []Column{{"inserted", int8}, {"updated", int8}, {"deleted", int8}, {"live", int8}, {"estimates", int8}, {"xid", int8}},

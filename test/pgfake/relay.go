@@ -56,11 +56,6 @@ func (s *Server) relay() {
 		Run: s.serverInfo,
 	})
 
-	s.Handle(Statement{ // the fake's application never updates rows
-		Match: Tagged("version"), Params: []uint32{int8}, Columns: []Column{{"id", int8}, {"sha256", text}, {"later", pgtype.BoolOID}},
-		Run: func(*Call) ([][]any, error) { return nil, nil },
-	})
-
 	s.Handle(Statement{ // the outbox has an index on pending rows
 		Match:   Tagged("access"),
 		Columns: []Column{{"ordered", boolean}, {"indexed", boolean}, {"large", boolean}, {"hot", boolean}, {"sequence", oid}, {"epoch", text}},

@@ -12,6 +12,7 @@ const (
 	Messages   = "65794"
 	Ignored    = "66048"
 	Trial      = "66304"
+	Habit      = "66560"
 	FirstSpare = "69632"
 
 	// Snapshot is followed by the chunks of its list of rows.

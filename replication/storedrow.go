@@ -1,0 +1,195 @@
+package replication
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/outbox"
+	"walrelay/postgres"
+	"walrelay/postgres/state"
+)
+
+// storedRow is the table's version of a streamed row.
+type storedRow struct {
+	event *outbox.Event // nil if the table has none
+	fault *decoder.RowError
+	xmin  uint32
+
+	unknown      bool // the inserting transaction is not visible yet, or the query was refused
+	pending      bool
+	large        bool // its payload was not read
+	sameXID      bool // that transaction has written this version, outside a savepoint
+	laterCommand bool // the transaction that has written this version had written before
+	commandLost  bool // that is unknown, because an update that was rolled back, such as the dry run, resets cmin
+}
+
+// comparison is how a storedRow relates to the streamed event.
+type comparison uint8
+
+const (
+	rowMatches          comparison = iota
+	rowRemoved                     // it is deleted, or its own transaction has cleared the payload
+	rowClearedLater                // it no longer shows what was committed
+	rowEditedLater                 // a later transaction has changed it
+	rowPossiblyFilledIn            // it is published as a poll would publish it, but says nothing about its type
+	rowProbablyFilledIn            // a savepoint has filled it in, unless a later transaction has edited the backlog
+	rowFilledIn
+)
+
+// replaces reports whether the table's version is the event.
+func (c comparison) replaces() bool { return c >= rowPossiblyFilledIn }
+
+// circumstances is what else classify needs to know.
+type circumstances struct {
+	backlog      bool // later transactions have had time to edit the row
+	habit        state.Habit
+	typeFilledIn bool
+	rowLimit     int // a larger event has no Payload
+}
+
+// classify compares the row with the streamed event. A savepoint has its own transaction id, so SQL can tell it from a later
+// transaction only if the update was that one's first write. In a backlog, the table's habit decides between the two.
+func (v storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c circumstances) comparison {
+	switch {
+	case v.event == nil:
+		return rowRemoved
+	case (v.fault == nil) == (fault == nil) && sameEvent(v.event, streamed):
+		return rowMatches
+	}
+
+	empty := !v.large && (len(v.event.Payload) == 0 || looksLikeDraft(v.event.Payload))
+	hadPayload := streamed.Payload != nil || streamed.Size > c.rowLimit
+	fillsDraft := looksLikeDraft(streamed.Payload) && v.event.Payload != nil
+	cleared := empty && hadPayload && !fillsDraft && !sameValue(v.event.Payload, streamed.Payload)
+	switch {
+	case cleared && (v.sameXID || !c.backlog):
+		return rowRemoved
+	case cleared:
+		return rowClearedLater
+	case v.sameXID:
+		return rowFilledIn
+	case !v.pending, empty: // an erasure can change the key of an event that has no payload
+		return rowEditedLater
+	case c.backlog && c.habit == state.InsertsComplete && !c.typeFilledIn:
+		return rowEditedLater
+	case v.laterCommand && !c.backlog:
+		return rowFilledIn
+	case v.laterCommand:
+		return rowProbablyFilledIn
+	case v.commandLost, c.typeFilledIn:
+		return rowPossiblyFilledIn
+	}
+	return rowEditedLater
+}
+
+// looksLikeDraft reports whether a payload is one with which ORMs insert a row. NULL is a tombstone.
+func looksLikeDraft(payload []byte) bool { return string(payload) == "{}" || string(payload) == "null" }
+
+func sameValue(a, b []byte) bool { return bytes.Equal(a, b) && (a == nil) == (b == nil) }
+
+func sameEvent(a, b *outbox.Event) bool {
+	return sameValue(a.Payload, b.Payload) && sameValue(a.Headers, b.Headers) &&
+		sameValue(a.AggregateType, b.AggregateType) && sameValue(a.AggregateID, b.AggregateID) && sameValue(a.EventType, b.EventType) &&
+		sameValue(a.Topic, b.Topic) && sameValue(a.PartitionKey, b.PartitionKey) && a.CreatedAt.Equal(b.CreatedAt) &&
+		slices.EqualFunc(a.Columns, b.Columns, func(x, y outbox.Value) bool { return sameValue(x.Text, y.Text) })
+}
+
+// needsSameXID reports whether only a row's xmin shows that its id was not reused.
+func (l *lookup) needsSameXID() bool {
+	model := &l.info.Model
+	return model.Keys.ID == model.Keys.SecondaryKey && !model.ReusableIDs() && model.IDArrayType() != "uuid[]"
+}
+
+// readCommitted reads the row that transaction xid has inserted. It finds none if several rows have those keys.
+func (l *lookup) readCommitted(row checkpoint.Row, xid uint32) (stored storedRow, err error) {
+	if err := l.prepareReread(); err != nil {
+		return stored, err
+	}
+
+	where := l.matchSQL(row)
+	if l.needsSameXID() {
+		where += fmt.Sprintf(" AND xmin = '%d'::xid", xid)
+	}
+
+	snapshot, found, err := l.readWithSnapshot("committed-row", l.selectSQL(where, 2), row)
+	switch {
+	case postgres.IsUnsendableValue(err):
+		return stored, nil
+	case err != nil:
+		return stored, err
+	case !snapshot.Sees(xid):
+		return storedRow{unknown: true}, nil
+	case len(found) != 1:
+		return stored, nil
+	}
+
+	stored, err = l.storedRow(found[0])
+	stored.sameXID = stored.xmin == xid
+	if stored.pending {
+		l.ahead.last = snapshot
+	}
+	return stored, err
+}
+
+// readWithSnapshot runs a query that has the columns of selectSQL, and takes the keys of row as $1 and $2.
+func (l *lookup) readWithSnapshot(tag, query string, row checkpoint.Row) (snapshot *checkpoint.Snapshot, found [][][]byte, err error) {
+	sql := "/* walrelay:" + tag + " */ SELECT CASE row_number() OVER () WHEN 1 THEN pg_current_snapshot()::text END, r.* " +
+		"FROM (SELECT) one LEFT JOIN (" + query + ") r ON true"
+	id, secondary := row.Keys()
+	err = l.Query(func(ctx context.Context, conn *pgx.Conn) error {
+		result := conn.PgConn().ExecParams(ctx, sql, [][]byte{[]byte(id), []byte(secondary)}, nil, nil, nil).Read()
+		found = result.Rows
+		return result.Err
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+
+	parsed, err := checkpoint.ParseSnapshot(string(found[0][0]))
+	for i := range found {
+		found[i] = found[i][1:]
+	}
+	if found[0][xminColumn] == nil {
+		found = nil
+	}
+	return &parsed, found, err
+}
+
+// storedRow converts a result row of selectSQL, except for sameXID. The event is valid until the next call.
+func (l *lookup) storedRow(values [][]byte) (stored storedRow, err error) {
+	xmin, err := strconv.ParseUint(string(values[xminColumn]), 10, 32)
+	if err != nil {
+		return stored, fmt.Errorf("read xmin: %w", err)
+	}
+
+	stored.xmin = uint32(xmin)
+	stored.pending = string(values[pendingColumn]) == "t"
+	stored.large = string(values[largeColumn]) == "t"
+	stored.laterCommand = string(values[cminColumn]) != "0"
+	stored.commandLost = string(values[xmaxColumn]) != "0"
+	stored.event, stored.fault, err = l.decode(values)
+	return stored, err
+}
+
+// decode converts a result row of selectSQL. The event is valid until the next call.
+func (l *lookup) decode(values [][]byte) (*outbox.Event, *decoder.RowError, error) {
+	large := string(values[largeColumn]) == "t"
+	ev, err := l.rows.Row(values[firstEventColumn:], large)
+	fault, ok := errors.AsType[*decoder.RowError](err)
+	if err != nil && !ok {
+		return nil, nil, err
+	}
+
+	if large {
+		ev.Size = l.shared.RowLimit + 1
+	}
+	return ev, fault, nil
+}
