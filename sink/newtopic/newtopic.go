@@ -28,10 +28,6 @@ const (
 // rejects that, it asks for less, and finally for the topic as req has it. It returns each topic's last result. After
 // an error, it returns the results that it has so far.
 func Create(ctx context.Context, client kmsg.Requestor, req kmsg.CreateTopicsRequest, brokers int) ([]kmsg.CreateTopicsResponseTopic, error) {
-	if brokers < 2 {
-		return send(ctx, client, req)
-	}
-
 	validation := req
 	validation.ValidateOnly = true
 	defaults, err := send(ctx, client, validation)
@@ -135,7 +131,7 @@ func candidates(topic kmsg.CreateTopicsRequestTopic, defaults kmsg.CreateTopicsR
 	}
 	defaultInSync, _ := strconv.Atoi(reported[minInSync]) // 0 if unknown
 
-	// Three replicas come first even if only two brokers run, because KRaft also assigns replicas to stopped brokers.
+	// Three replicas come first even if fewer brokers run, because KRaft also assigns replicas to stopped brokers.
 	factors := []int16{topic.ReplicationFactor}
 	raises := topic.ReplicationFactor < 0 && defaults.ReplicationFactor <= 1
 	if raises {

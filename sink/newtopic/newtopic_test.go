@@ -87,15 +87,16 @@ func TestCreate(t *testing.T) {
 		configs  map[string]string
 		want     string // the replicas, min.insync.replicas and unclean elections; empty for an error
 	}{
-		"one broker":              {cluster: controller{brokers: 1}, want: "1 1 false"},
-		"two brokers":             {cluster: controller{brokers: 2}, want: "2 1 false"},
-		"three brokers":           {cluster: controller{brokers: 3}, want: "3 2 false"},
-		"one of three is stopped": {cluster: controller{brokers: 3, stopped: 1}, want: "3 2 false"},
-		"unclean elections":       {cluster: controller{brokers: 3, replicas: 3, configs: unclean}, want: "3 2 false"},
-		"unreadable defaults":     {cluster: controller{brokers: 6, configs: unclean, hidden: true}, want: "3 2 false"},
-		"two replicas by default": {cluster: controller{brokers: 3, replicas: 2}, want: "2 1 false"},
-		"higher defaults":         {cluster: controller{brokers: 5, replicas: 5, configs: careful}, want: "5 3 false"},
-		"impossible default":      {cluster: controller{brokers: 2, replicas: 3}},
+		"one broker":               {cluster: controller{brokers: 1}, want: "1 1 false"},
+		"two brokers":              {cluster: controller{brokers: 2}, want: "2 1 false"},
+		"three brokers":            {cluster: controller{brokers: 3}, want: "3 2 false"},
+		"one of three is stopped":  {cluster: controller{brokers: 3, stopped: 1}, want: "3 2 false"},
+		"two of three are stopped": {cluster: controller{brokers: 3, stopped: 2}, want: "3 2 false"},
+		"unclean elections":        {cluster: controller{brokers: 3, replicas: 3, configs: unclean}, want: "3 2 false"},
+		"unreadable defaults":      {cluster: controller{brokers: 6, configs: unclean, hidden: true}, want: "3 2 false"},
+		"two replicas by default":  {cluster: controller{brokers: 3, replicas: 2}, want: "2 1 false"},
+		"higher defaults":          {cluster: controller{brokers: 5, replicas: 5, configs: careful}, want: "5 3 false"},
+		"impossible default":       {cluster: controller{brokers: 2, replicas: 3}},
 
 		"unreadable higher defaults":  {cluster: controller{brokers: 6, replicas: 5, configs: careful, hidden: true, visible: []int{5, 1, 5}}, want: "5 3 false"},
 		"unreadable higher minimum":   {cluster: controller{brokers: 6, configs: careful, hidden: true}, replicas: 4, want: "4 3 false"},
