@@ -12,7 +12,8 @@ const IgnoredRemedy = "correct the writer, the column's default, OUTBOX_PENDING 
 // restoredAge is the age from which an inserted row counts as restored, and not as new. It exceeds the offset of any time zone.
 const restoredAge = 24 * time.Hour
 
-// IsRestored reports whether a row was already old when it was committed. An unset time is not old; see EventTimeSQL.
-func IsRestored(created, committed time.Time) bool {
-	return created.Year() > 1970 && committed.Sub(created) > restoredAge
+// IsOld reports whether one of a row's times was already old at its commit. An unset time is not old; see EventTimeSQL.
+// A row counts as restored if its created_at is old, and so is any published_at. A late event has only the first.
+func IsOld(at, committed time.Time) bool {
+	return at.Year() > 1970 && committed.Sub(at) > restoredAge
 }

@@ -25,10 +25,10 @@ func TestRowsAddedAmongTheNewest(t *testing.T) {
 	}
 }
 
-func TestIsRestored(t *testing.T) {
+func TestIsOld(t *testing.T) {
 	now := time.Now()
 	for created, want := range map[time.Time]bool{now: false, now.Add(-23 * time.Hour): false, now.Add(-25 * time.Hour): true, {}: false, time.Unix(0, 0): false} {
-		if got := IsRestored(created, now); got != want {
+		if got := IsOld(created, now); got != want {
 			t.Errorf("created at %v: %v", created, got)
 		}
 	}

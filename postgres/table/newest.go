@@ -172,11 +172,18 @@ func (o *Outbox) addPages(ctx context.Context, conn *pgx.Conn, info Info, n *New
 
 func (o *Outbox) notPendingSQL(info Info) string {
 	condition := fmt.Sprintf("(%s) IS NOT TRUE AND %s", info.Model.PendingSQL(""), cmp.Or(info.Definition.Filter, "true"))
-	if info.HasColumn(o.Columns.CreatedAt) {
-		condition += fmt.Sprintf(" AND (%s < now() - make_interval(secs => %g)) IS NOT TRUE",
-			EventTimeSQL(postgres.Ident(o.Columns.CreatedAt)), restoredAge.Seconds())
+	if !info.HasColumn(o.Columns.CreatedAt) {
+		return condition
 	}
-	return condition
+
+	isOld := func(column string) string { // see IsOld
+		return fmt.Sprintf("%s < now() - make_interval(secs => %g)", EventTimeSQL(postgres.Ident(column)), restoredAge.Seconds())
+	}
+	restored := isOld(o.Columns.CreatedAt)
+	if info.HasColumn(o.Columns.PublishedAt) {
+		restored += fmt.Sprintf(" AND (%s IS NULL OR %s)", postgres.Ident(o.Columns.PublishedAt), isOld(o.Columns.PublishedAt))
+	}
+	return fmt.Sprintf("%s AND (%s) IS NOT TRUE", condition, restored)
 }
 
 // newestListSQL returns the select list that addRows expects.

@@ -33,6 +33,7 @@ func insertWith(n int, times string) string {
 var (
 	insertPending  = insertWith(1, "now(), NULL")
 	insertIgnored  = insertWith(1, "now(), now()")
+	insertLate     = insertWith(1, "now() - interval '3 days', now()") // an ignored row of an event that was reported late
 	insertRestored = insertWith(1, "now() - interval '25 hours', now() - interval '25 hours'")
 )
 
@@ -78,7 +79,7 @@ func TestStreamCountsIgnoredRows(t *testing.T) {
 			logcheck.Absent(t, r.Log(), ignoredWarning)
 
 			f.DB.Exec(t, "SELECT setval(pg_get_serial_sequence('outbox', 'id'), 198)")
-			f.DB.Exec(t, insertIgnored+insertIgnored)
+			f.DB.Exec(t, insertIgnored+insertLate)
 			expect(r, 2, 2)
 			fixture.Contains(t, r.Log(), `\"published_at\" IS NULL`, "runbook.md#outboxrowsignored")
 			if n := logcheck.Count(t, r.Log(), ignoredWarning); n != 1 {
@@ -131,7 +132,7 @@ func TestSearchForIgnoredRows(t *testing.T) {
 					if time.Now().After(deadline) {
 						t.Fatal("no ignored row is counted")
 					}
-					f.DB.Exec(t, insertIgnored+insertWith(3, "now() - interval '25 hours', now()"))
+					f.DB.Exec(t, insertLate+strings.Repeat(insertRestored, 3))
 					inserted++
 				}
 
