@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -33,6 +34,10 @@ type insertBalance struct {
 	settled     int64 // by this relay, before the window
 	accounted   int64 // rows that were settled during it, by any relay
 
+	// A backend that has been busy since the window began can withhold the inserts of rows that were settled before it.
+	withholding []int32
+	countsFrom  time.Time // by then, those of the others have arrived
+
 	inserted, deleted int64
 	suspected         int64 // the value of inserted at suspectedAt, when it exceeded accounted
 	suspectedAt       time.Time
@@ -42,14 +47,19 @@ type insertBalance struct {
 func (b *insertBalance) add(now time.Time, w table.Writes, settled int64, relayDeletes bool) (suspect bool) {
 	last := b.last
 	if now.Sub(b.began) > unseenWindow || w.Inserted < last.Inserted || w.Deleted < last.Deleted {
-		*b = insertBalance{began: now, first: w, last: w, settled: settled}
+		*b = insertBalance{began: now, first: w, last: w, settled: settled, withholding: slices.Clone(w.Busy), countsFrom: now.Add(statisticsLag + unseenInterval)}
 		return false
 	}
 
 	b.last = w
 	b.accounted = max(settled-b.settled, w.Updated-b.first.Updated) // the updates include the marks of other shards
 	settledBefore := b.settled > 0 || b.first.Updated > 0 || (relayDeletes && b.first.Deleted > 0)
-	if settledBefore && now.Sub(b.began) < statisticsLag+unseenInterval {
+	withheld := len(b.withholding)
+	b.withholding = slices.DeleteFunc(b.withholding, func(pid int32) bool { return !slices.Contains(w.Busy, pid) })
+	if len(b.withholding) < withheld && b.countsFrom.Before(now.Add(2*unseenInterval)) {
+		b.countsFrom = now.Add(2 * unseenInterval) // it has been silent for long, so it reports at once
+	}
+	if settledBefore && now.Before(b.countsFrom) {
 		return false // these inserts can be those of rows that were settled before the window
 	}
 

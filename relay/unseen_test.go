@@ -62,3 +62,32 @@ func TestLateStatisticsOfSettledRowsAreNoLoss(t *testing.T) {
 		}
 	}
 }
+
+// A procedure has committed 20 events before the window, and PostgreSQL reports them when it ends, 40 s later.
+func TestInsertsOfAProcedureAreNoLoss(t *testing.T) {
+	for _, lost := range []int64{0, 1} { // per sample, while another backend stays in its transaction
+		var b insertBalance
+		now := time.Now()
+		w := table.Writes{Inserted: 20, Updated: 40, Live: 20, Busy: []int32{7, 8}}
+		reported := false
+		for n := range 30 {
+			reported = (b.add(now, w, 0, false) && b.unseen(0, 0) > 0) || reported
+			now = now.Add(unseenInterval)
+			w.Inserted += lost
+			w.Deleted += lost
+			switch n {
+			case 5: // a job deletes published rows
+				w.Deleted += 10
+				w.Live -= 10
+			case 10:
+				w.Busy = []int32{8}
+			case 11:
+				w.Inserted += 20
+				w.Live += 20
+			}
+		}
+		if reported != (lost > 0) {
+			t.Errorf("with %d lost rows per sample, a loss is reported: %v", lost, reported)
+		}
+	}
+}

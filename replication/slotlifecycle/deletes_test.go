@@ -241,8 +241,9 @@ func TestDiskGuardGivesUpAFailingSearch(t *testing.T) {
 				Run: func(*pgfake.Call) ([][]any, error) {
 					return nil, &pgfake.Error{Code: "53200", Message: "out of memory"}
 				}})
-			r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("write-statistics"), Columns: slices.Repeat([]pgfake.Column{{Name: "n", OID: pgtype.Int8OID}}, 6),
-				Run: func(*pgfake.Call) ([][]any, error) { return [][]any{{100, c.marks, 100, 0, 0, 0}}, nil }})
+			columns := append(slices.Repeat([]pgfake.Column{{Name: "n", OID: pgtype.Int8OID}}, 6), pgfake.Column{Name: "busy", OID: pgtype.Int4ArrayOID})
+			r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("write-statistics"), Columns: columns,
+				Run: func(*pgfake.Call) ([][]any, error) { return [][]any{{100, c.marks, 100, 0, 0, 0, []int32{}}}, nil }})
 
 			for range crashLimit {
 				if _, err := r.guard(t.Context()); err == nil {

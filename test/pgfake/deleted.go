@@ -28,9 +28,10 @@ func (s *Server) handleDeletedRows() {
 	})
 
 	s.Handle(Statement{ // as with track_counts=off
-		Match:   Tagged("write-statistics"),
-		Columns: []Column{{"inserted", int8}, {"updated", int8}, {"deleted", int8}, {"live", int8}, {"estimates", int8}, {"xid", int8}},
-		Run:     func(*Call) ([][]any, error) { return [][]any{{0, 0, 0, 0, 0, 0}}, nil },
+		Match: Tagged("write-statistics"),
+		Columns: []Column{{"inserted", int8}, {"updated", int8}, {"deleted", int8}, {"live", int8}, {"estimates", int8}, {"xid", int8},
+			{"busy", pgtype.Int4ArrayOID}},
+		Run: func(*Call) ([][]any, error) { return [][]any{{0, 0, 0, 0, 0, 0, []int32{}}}, nil },
 	})
 
 	s.Handle(Statement{Match: Tagged("peek-timeout"), Run: command("SET")})
