@@ -17,7 +17,10 @@ func asLoginRole(ctx context.Context, conn *pgx.Conn, f func() error) error {
 	if err := f(); !postgres.IsPermissionDenied(err) {
 		return err
 	}
+	return inLoginRole(ctx, conn, f)
+}
 
+func inLoginRole(ctx context.Context, conn *pgx.Conn, f func() error) error {
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "SET LOCAL ROLE NONE"); err != nil {
 			return err

@@ -1,7 +1,6 @@
 package slot
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"hash/maphash"
@@ -36,32 +35,12 @@ func (m *Manager) SlotRows(ctx context.Context, conn *pgx.Conn, info table.Info,
 	if err := conn.QueryRow(ctx, "SELECT "+table.TreeSQL("$1::oid"), info.TableOID).Scan(&r.relations); err != nil {
 		return SlotRows{}, fmt.Errorf("list the partitions of %s: %w", m.Outbox.Table, err)
 	}
-	if err := m.Peek(ctx, conn, until, 0, r.add); err != nil {
+	if err := m.Peek(ctx, conn, until, r.add); err != nil {
 		return SlotRows{}, fmt.Errorf("decode the WAL of slot %q: %w", m.Names.Slot(), err)
 	}
 
 	slices.Sort(r.rows.hashes)
 	return r.rows, nil
-}
-
-// Peek passes the pgoutput messages of the inactive slot to f, without advancing it. It ends at an LSN or, unless limit
-// is 0, with the transaction that reaches that many messages. It has no timeout.
-func (m *Manager) Peek(ctx context.Context, conn *pgx.Conn, until pglogrepl.LSN, limit int, f func(message []byte) error) error {
-	if _, err := conn.Exec(ctx, "/* walrelay:peek-timeout */ SET statement_timeout = 0"); err != nil {
-		return err
-	}
-
-	err := asLoginRole(ctx, conn, func() error {
-		var data []byte
-		rows, _ := conn.Query(ctx, `/* walrelay:peek */
-SELECT data FROM pg_logical_slot_peek_binary_changes($1::text::name, $3::pg_lsn, nullif($4::int, 0), 'proto_version', '1', 'publication_names', quote_ident($2))
-WHERE get_byte(data, 0) = ANY (ARRAY[ascii('B'), ascii('C'), ascii('R'), ascii('Y'), ascii('I')])`, m.Names.Slot(), m.Names.Publication(), until, limit)
-		_, err := pgx.ForEachRow(rows, []any{&data}, func() error { return f(data) })
-		return err
-	})
-
-	_, resetErr := conn.Exec(ctx, "/* walrelay:peek-timeout */ RESET statement_timeout")
-	return cmp.Or(err, resetErr)
 }
 
 type slotRowsReader struct {

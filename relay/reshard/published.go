@@ -107,7 +107,7 @@ func (c *change) peek(ctx context.Context, s oldShard, from, to outbox.Position)
 
 	// A position holds the start of a commit record, so decoding must continue past it.
 	var at outbox.Position
-	err = s.slots.Peek(ctx, c.conn, to.LSN+1, 0, func(message []byte) error {
+	err = s.slots.Peek(ctx, c.conn, to.LSN+1, func(message []byte) error {
 		kind, err := d.Decode(message)
 		if _, oneRow := errors.AsType[*decoder.RowError](err); err != nil && !oneRow {
 			return err

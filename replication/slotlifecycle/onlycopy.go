@@ -25,11 +25,8 @@ import (
 // decodes the waiting events and looks for their rows.
 
 const (
-	// searchMessages bounds what the server buffers, on a disk that may be almost full. An event takes up to three.
+	// searchMessages bounds what the server buffers at a time, on a disk that may be almost full. An event takes up to three.
 	searchMessages = 300_000
-
-	// searchWAL bounds the time of the search, during which the disk keeps filling.
-	searchWAL = 16 << 30
 
 	searchBatch = 10_000 // row ids per query
 )
@@ -41,19 +38,17 @@ func (ctl *Controller) searchSlot(ctx context.Context, sql *pgx.Conn, info table
 	failure := errors.New("the slot cannot be searched completely")
 	givenUp := ctl.failedSearches.Load() >= crashLimit || ctl.crashes.count >= crashLimit
 	if !givenUp {
-		until := min(status.Current, status.ConfirmedFlush+searchWAL)
-		row, err := ctl.findDeleted(ctx, sql, info, until)
+		row, err := ctl.findDeleted(ctx, sql, info, status.Current)
 		if row != "" {
 			ctl.ObserveDeletes(true)
 			ctl.log.Warn("the slot is kept, because it has the only copy of an event whose row was deleted", "slot", ctl.outbox.Names.Slot(), "row", row)
 			return ctl.storeDeletes(ctx, sql, info)
 		}
-		if (err == nil && until == status.Current) || ctx.Err() != nil {
+		if err == nil || ctx.Err() != nil {
 			return cmp.Or(err, ctx.Err())
 		}
 
-		givenUp = err == nil
-		failure = cmp.Or(err, failure)
+		failure = err
 		if !postgres.HasCode(failure, pgerrcode.ObjectInUse, pgerrcode.LockNotAvailable) {
 			ctl.failedSearches.Add(1)
 		}
@@ -68,19 +63,42 @@ func (ctl *Controller) searchSlot(ctx context.Context, sql *pgx.Conn, info table
 		ctl.outbox.Command("slot drop"), errors.Join(failure, err))
 }
 
+// errFound ends the search of the slot.
+var errFound = errors.New("a deleted row was found")
+
 // findDeleted returns the id of a row that is gone although its event is unpublished, or "".
-func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN) (string, error) {
+func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN) (deleted string, err error) {
 	isUnpublished, err := ctl.readUnpublished(ctx, sql, info)
 	if err != nil {
 		return "", err
 	}
-
-	rows, err := ctl.peekRows(ctx, sql, info, until)
-	rows = slices.DeleteFunc(rows, func(r slotRow) bool { return !isUnpublished(r) })
-	if err != nil || len(rows) == 0 {
+	query, err := ctl.goneSQL(ctx, sql, info)
+	if err != nil {
 		return "", err
 	}
 
+	err = ctl.peekRows(ctx, sql, info, until, func(rows []slotRow) error {
+		rows = slices.DeleteFunc(rows, func(r slotRow) bool { return !isUnpublished(r) })
+		for batch := range slices.Chunk(rows, searchBatch) {
+			gone, err := findGone(ctx, sql, query, batch)
+			if err != nil {
+				return err
+			}
+			if i := slices.IndexFunc(gone, isUnpublished); i >= 0 { // a poll may have published and deleted a row meanwhile
+				deleted = gone[i].row.ID()
+				return errFound
+			}
+		}
+		return nil
+	})
+	if deleted != "" {
+		return deleted, nil
+	}
+	return "", err
+}
+
+// goneSQL returns the query for findGone.
+func (ctl *Controller) goneSQL(ctx context.Context, sql *pgx.Conn, info table.Info) (string, error) {
 	lacks := func(t outbox.Table, column string) string {
 		return fmt.Sprintf("NOT EXISTS (SELECT FROM %s l WHERE %s)", t.SQL(), info.Model.Keys.ID.Operators.Equal("l."+postgres.Ident(column), "w.id"))
 	}
@@ -92,33 +110,33 @@ func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info tabl
 	if unusable == "" {
 		gone += " AND " + lacks(ctl.outbox.Table.DeadLetters(), schema.Keys.ID.Name)
 	}
-	query := fmt.Sprintf("/* walrelay:gone */ SELECT pg_current_snapshot()::text, "+
-		"ARRAY(SELECT w.n FROM unnest($1::text[]::%s) WITH ORDINALITY w (id, n) WHERE %s)",
-		info.Model.IDArrayType(), gone)
+	return fmt.Sprintf("/* walrelay:gone */ SELECT pg_current_snapshot()::text, "+
+		"ARRAY(SELECT w.n FROM unnest($1::text[]::%s) WITH ORDINALITY w (id, n) WHERE %s)", info.Model.IDArrayType(), gone), nil
+}
 
-	for batch := range slices.Chunk(rows, searchBatch) {
-		var ids []string
-		for _, r := range batch {
-			ids = append(ids, r.row.ID())
-		}
+// findGone returns the committed rows that are in neither the outbox nor the dead-letter table.
+func findGone(ctx context.Context, sql *pgx.Conn, query string, rows []slotRow) (gone []slotRow, err error) {
+	var ids []string
+	for _, r := range rows {
+		ids = append(ids, r.row.ID())
+	}
 
-		var text string
-		var ordinals []int64
-		if err := postgres.Once(ctx, sql, query, ids).Scan(&text, &ordinals); err != nil {
-			return "", fmt.Errorf("look up the rows that the slot holds: %w", err)
-		}
-		snapshot, err := checkpoint.ParseSnapshot(text)
-		if err != nil {
-			return "", err
-		}
+	var text string
+	var ordinals []int64
+	if err := postgres.Once(ctx, sql, query, ids).Scan(&text, &ordinals); err != nil {
+		return nil, fmt.Errorf("look up the rows that the slot holds: %w", err)
+	}
+	snapshot, err := checkpoint.ParseSnapshot(text)
+	if err != nil {
+		return nil, err
+	}
 
-		for _, n := range ordinals {
-			if r := batch[n-1]; snapshot.Sees(r.xid) && isUnpublished(r) { // a poll may have published and deleted it meanwhile
-				return r.row.ID(), nil
-			}
+	for _, n := range ordinals {
+		if r := rows[n-1]; snapshot.Sees(r.xid) {
+			gone = append(gone, r)
 		}
 	}
-	return "", nil
+	return gone, nil
 }
 
 // slotRow is an event in the slot.
@@ -153,15 +171,16 @@ func (ctl *Controller) readUnpublished(ctx context.Context, sql *pgx.Conn, info 
 	}, nil
 }
 
-// peekRows returns the first events in the slot.
-func (ctl *Controller) peekRows(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN) (rows []slotRow, err error) {
+// peekRows passes the events in the slot to f, in parts. It can repeat the first part.
+func (ctl *Controller) peekRows(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN, f func([]slotRow) error) error {
 	d := decoder.New(ctl.outbox.Table, ctl.outbox.Columns, 0)
 	d.Read(info.Model.DecoderOptions)
 	d.Expect(info.Columns)
 	d.AcceptOutdated(info.Columns)
 
 	var at outbox.Position
-	err = ctl.slots.Peek(ctx, sql, until, searchMessages, func(message []byte) error {
+	var rows []slotRow
+	add := func(message []byte) error {
 		kind, err := d.Decode(message)
 		if err != nil && !errors.As(err, new(*decoder.RowError)) {
 			return err
@@ -179,6 +198,10 @@ func (ctl *Controller) peekRows(ctx context.Context, sql *pgx.Conn, info table.I
 			at.Ordinal++
 		}
 		return nil
+	}
+	return ctl.slots.PeekInParts(ctx, sql, until, searchMessages, add, func() error {
+		part := rows
+		rows = rows[:0]
+		return f(part)
 	})
-	return rows, err
 }

@@ -163,7 +163,8 @@ func TestLockedPartition(t *testing.T) {
 
 func TestFilledInRowsAreReadInBatches(t *testing.T) {
 	t.Parallel()
-	const columns = "aggregate_type text, aggregate_id text, event_type text, payload bytea, created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz"
+	const columns = "aggregate_type text, aggregate_id text, event_type text, payload bytea, " +
+		"created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz"
 	s := loggingServer(t)
 	for name, c := range map[string]struct {
 		id      string // replaces the default table

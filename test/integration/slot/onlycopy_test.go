@@ -5,6 +5,9 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/jackc/pglogrepl"
+
+	"walrelay/postgres/slot"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -121,6 +124,61 @@ func TestDiskGuardKeepsDeletedRowsThatNoRelayHasSeen(t *testing.T) {
 	r := f.Relay(t)
 	expect(t, f, "1 2 3")
 	fixture.Contains(t, r.Log(), "has the only copy of an event")
+}
+
+// The role is in effect by SET ROLE, and only the login role may use slots.
+func TestSlotIsSearchedInParts(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	stop(t, f, streaming(t, f))
+	f.DB.Exec(t, "ALTER PUBLICATION "+f.Slot+" SET (publish = 'insert, update')") // the updates count towards the limit
+	for n := range 10 {
+		f.DB.Exec(t, insert(n)+"UPDATE outbox SET topic = NULL")
+	}
+	end, err := pglogrepl.ParseLSN(f.DB.Text(t, "SELECT pg_current_wal_lsn()"))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	conn := f.DB.Connect(t)
+	if _, err := conn.Exec(t.Context(), "SET ROLE pg_read_all_data"); err != nil {
+		t.Fatal(err)
+	}
+	const slots = "SELECT string_agg(slot_name || confirmed_flush_lsn::text, ' ') FROM pg_replication_slots WHERE database = current_database()"
+	before := f.DB.Text(t, slots)
+
+	inserts := make(map[string]bool)
+	parts := 0
+	add := func(message []byte) error {
+		if message[0] == 'I' {
+			inserts[string(message)] = true
+		}
+		return nil
+	}
+	manager := slot.Manager{Names: slot.NewNames(f.Slot, f.Slot)}
+	err = manager.PeekInParts(t.Context(), conn, end, 10, add, func() error { parts++; return nil })
+	if err != nil || len(inserts) != 10 || parts < 5 {
+		t.Errorf("found %d of 10 inserts in %d parts: %v", len(inserts), parts, err)
+	}
+	if after := f.DB.Text(t, slots); after != before {
+		t.Errorf("the slots were %s, and are now %s", before, after)
+	}
+}
+
+// The table has many marks, so its statistics do not show the delete either.
+func TestDiskGuardSearchesToTheEnd(t *testing.T) {
+	t.Parallel()
+	harness.Only(t, harness.Long)
+	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
+	r := streaming(t, f)
+	f.DB.Exec(t, strings.Repeat(insert(1), 100))
+	f.Settled(t)
+	stop(t, f, r)
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Import', n, 'loaded' FROM generate_series(1, 310000) n")
+	f.DB.Exec(t, transient(2))
+	fill(t, f, 20)
+
+	f.Relay(t).Await(t, "has the only copy of an event")
 }
 
 func TestFallbackThatMissesDeletedRowsIsNotReady(t *testing.T) {
