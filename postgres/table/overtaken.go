@@ -15,11 +15,11 @@ import (
 // overtakenMargin exceeds the time by which a publisher's retries and concurrent batches reorder the rows of a key.
 const overtakenMargin = "interval '1 hour'"
 
-// MarkedSQL returns the SQL condition that row l shows that it was published. A draft is neither pending nor marked.
+// MarkedSQL returns the SQL condition that row l shows that it was published. A draft or a zero time does not.
 func (o *Outbox) MarkedSQL(info Info) string {
 	marked := "false"
 	if info.HasPublishedAt {
-		marked = "l." + postgres.Ident(o.Columns.PublishedAt) + " IS NOT NULL"
+		marked = EventTimeSQL("l."+postgres.Ident(o.Columns.PublishedAt)) + " IS NOT NULL"
 	}
 
 	m := info.Model
