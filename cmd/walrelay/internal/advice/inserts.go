@@ -17,7 +17,7 @@ import (
 )
 
 // orderCheck is the Check of the warning that the inserts do not follow a version, position or time column.
-const orderCheck = "order"
+const orderCheck = "insert order"
 
 // These patterns match column names in lower case.
 var (

@@ -64,6 +64,22 @@ func TestPairsOfRowsAndRecords(t *testing.T) {
 	}
 }
 
+// Rows with equal keys and values may be paired with each other's records.
+func TestHeadersOfUncertainPairs(t *testing.T) {
+	c := checker{sampled: time.Now()}
+	with := func(value string) record { return record{headers: map[string][]datum{"h": {datumOf([]byte(value))}}} }
+	for values, want := range map[string]int{"1=2 2=3": 0, "[1]=1 [2]=2": 2} {
+		var pairs []pair
+		for both := range strings.FieldsSeq(values) {
+			ours, theirs, _ := strings.Cut(both, "=")
+			pairs = append(pairs, pair{row: &sampledRow{record: with(ours), published: true}, record: new(with(theirs))})
+		}
+		if got := len(c.differInHeader("h", pairs)); got != want {
+			t.Errorf("%s: %d pairs differ, want %d", values, got, want)
+		}
+	}
+}
+
 func TestSimilarTopic(t *testing.T) {
 	topics := []string{"billing.invoice.sent", "prod.shop.payments", "shop-order-created", "users"}
 	for name, want := range map[string]string{

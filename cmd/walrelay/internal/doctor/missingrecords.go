@@ -106,7 +106,7 @@ func (c *cluster) reportMissing(ctx context.Context, missing []pair, s *recordSa
 func similarTopic(name string, topics []string) (similar string) {
 	separators := strings.NewReplacer(".", "", "-", "", "_", "")
 	name = separators.Replace(strings.ToLower(name))
-	least := len(name)/5 + 2
+	least := min(len(name)/5+2, 4)
 	for _, topic := range topics {
 		bare := separators.Replace(strings.ToLower(topic))
 		_, distance := spelling.Nearest(name, []string{bare})

@@ -4,17 +4,13 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strconv"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/plain"
 	"walrelay/outbox/identity"
 	"walrelay/postgres/state"
 	"walrelay/sink/keysample"
@@ -29,16 +25,6 @@ const (
 
 	maxEventTypes = 30 // in one finding
 )
-
-// traceHeader matches the headers of tracing libraries, which give each sending its own values.
-var traceHeader = regexp.MustCompile(`(?i)^((ce_|elastic-?apm-?)?trace(parent|state)|baggage|b3|newrelic|sentry-trace|diagnostic-id|x-amzn-trace-id|` +
-	`x-cloud-trace-context|(x-b3|x-datadog|dd-pathway|uber|ot-tracer|x-instana|sw8).*|(x-)?(trace|span)[-_]?id)$`)
-
-// formatHeader matches the headers by which consumers choose a deserializer. Any other may hold a secret, so no fix quotes its value.
-var formatHeader = regexp.MustCompile(`(?i)^(__(key|content)?_?typeid__|content[-_]?type)$`)
-
-// headerText matches the names and constants that ROUTER_HEADERS can express.
-var headerText = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[\w.$/+;:-]{1,199}$`) })
 
 // compareRecords rehearses the cutover: it compares the records that the relay would send for the sampled rows with
 // those that an earlier publisher, such as a polling worker, has sent.
@@ -195,79 +181,4 @@ func commonSource(pairs []pair, part func(*record) []datum) (source, bool) {
 		}
 	}
 	return source{}, false
-}
-
-// compareHeaders compares the headers that the records in Kafka have. The relay may add others.
-func (c *checker) compareHeaders(pairs []pair) {
-	uses := make(map[string][]pair)
-	for _, p := range pairs {
-		for name := range p.record.headers {
-			describesDelivery := p.record.hasID && (name == identity.PositionHeader || name == identity.ReplayedHeader)
-			if !describesDelivery {
-				uses[name] = append(uses[name], p)
-			}
-		}
-	}
-
-	// A setting has one value, so all findings show the ROUTER_HEADERS that fixes them together.
-	entries := strings.FieldsFunc(c.cfg.Router.Headers, func(r rune) bool { return r == ',' })
-	var reports []func()
-	for _, name := range slices.Sorted(maps.Keys(uses)) {
-		header := func(r *record) []datum { return r.headers[name] }
-		differing := filter(uses[name], func(p pair) bool {
-			sameValues := slices.EqualFunc(header(p.record), header(&p.row.record), func(a, b datum) bool { return a.hash == b.hash })
-			return header(&p.row.record) == nil || (p.certain && !sameValues)
-		})
-		if len(differing) == 0 || traceHeader.MatchString(name) {
-			continue
-		}
-
-		text := fmt.Sprintf("the relay would send another value in the header %q than another producer has", name)
-		if header(&differing[0].row.record) == nil {
-			text = fmt.Sprintf("the relay would omit the header %q, which another producer has sent", name)
-		}
-
-		fix := c.headerFix(name, uses[name], &entries)
-		reports = append(reports, func() {
-			if fix == (Step{}) {
-				fix = set("ROUTER_HEADERS=%s", plain.Quote(strings.Join(entries, ",")))
-			}
-			c.reportDifference(differing, text, header, fix)
-		})
-	}
-
-	for _, report := range reports {
-		report()
-	}
-}
-
-// headerFix returns the step that gives a header the values that it has in Kafka. If an entry of ROUTER_HEADERS
-// does that, it puts it among the entries instead, and returns the zero Step.
-func (c *checker) headerFix(name string, uses []pair, entries *[]string) Step {
-	s, found := commonSource(uses, func(r *record) []datum { return r.headers[name] })
-	first := uses[0].record.headers[name]
-	constant := formatHeader.MatchString(name) && headerText().MatchString(first[0].head) &&
-		!slices.ContainsFunc(uses, func(p pair) bool { return !slices.Equal(p.record.headers[name], first) })
-
-	template := first[0].head
-	if found {
-		template = "{" + s.name + "}"
-	}
-
-	mapped := slices.Contains([]string{"event_id", "event_type", "aggregate_type", "aggregate_id", "created_at"}, name) && uses[0].row.headers[name] != nil
-	switch {
-	case mapped && found && name != "created_at":
-		return set("OUTBOX_COLUMN_%s=%s", strings.ToUpper(name), s.name)
-	case mapped, identity.Reserved(name), strings.HasPrefix(c.cfg.Router.Format, string(identity.CloudEvents)):
-		return do("check that consumers accept this difference, or change the ROUTER_* or OUTBOX_COLUMN_* setting from which the header comes")
-	case !headerText().MatchString(name) || (!found && !constant):
-		return do("no column has its value: if consumers need that, add name=text or name={column} to ROUTER_HEADERS, " +
-			"or make the application write it as a string to a headers column")
-	}
-
-	*entries = append(slices.DeleteFunc(*entries, func(entry string) bool {
-		configured, _, _ := strings.Cut(entry, "=")
-		return strings.TrimSpace(configured) == name
-	}), name+"="+template)
-	return Step{}
 }
