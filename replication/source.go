@@ -188,6 +188,9 @@ func (src *Source) setPhase(p Phase) {
 			if next.Phase.Active() {
 				next.ActiveUntil = time.Now()
 			}
+			if next.Phase == PhaseStreaming && time.Since(next.LastMessage) > 2*pingAfter+src.cfg.StatusInterval {
+				next.ActiveUntil = next.LastMessage // the outage began with the silence
+			}
 			next.Phase = p
 			next.Since = time.Now()
 		}

@@ -65,6 +65,7 @@ func (st Store) Find(ctx context.Context, conn *pgx.Conn, info table.Info, event
 type Poison struct {
 	EventID string
 	Topic   string // empty if the row could not be routed
+	Error   string // its beginning
 }
 
 // FirstPoison returns the oldest open poison row, or zero if there is none or the table is unusable.
@@ -80,9 +81,9 @@ func (st Store) FirstPoison(ctx context.Context, conn *pgx.Conn, info table.Info
 
 	name := st.outbox.Table.DeadLetters()
 	column, _ := schema.eventIDColumn()
-	sql := fmt.Sprintf(`/* walrelay:first-poison */ SELECT left(concat(l.%s), 200), left(concat(letter_topic), 250)
+	sql := fmt.Sprintf(`/* walrelay:first-poison */ SELECT left(concat(l.%s), 200), left(concat(letter_topic), 250), left(concat(letter_error), 300)
 FROM %s l WHERE letter_done_at IS NULL AND letter_reason = 'poison'%s ORDER BY letter LIMIT 1`, column, name.SQL(), st.andInShard())
-	err = postgres.Query(ctx, conn, sql).Scan(&first.EventID, &first.Topic)
+	err = postgres.Query(ctx, conn, sql).Scan(&first.EventID, &first.Topic, &first.Error)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return first, fmt.Errorf("read the first poison row of %s: %w", name, err)
 	}

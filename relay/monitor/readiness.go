@@ -89,7 +89,7 @@ func (m *Monitor) Ready() error { return m.ready(m.snapshot()) }
 
 func (m *Monitor) ready(snap Snapshot) error {
 	switch {
-	case snap.SourceErr != nil && snap.Progress.SessionError != nil:
+	case snap.SourceErr != nil && snap.sessionErrorLasts():
 		return fmt.Errorf("%w; last session: %s", snap.SourceErr, snap.Progress.SessionError.Text)
 	case snap.SourceErr != nil:
 		return snap.SourceErr

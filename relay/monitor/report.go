@@ -93,8 +93,8 @@ func (m *Monitor) Status() Status {
 
 		s.ToDo = append(s.ToDo, m.ignoredToDo(snap, current)...)
 		s.ToDo = append(s.ToDo, m.filterToDo(current)...)
-		s.ToDo = append(s.ToDo, latest.slotToDo(snap)...)
-		if latest.SlotLag != nil {
+		if latest.SlotLag != nil && !latest.predatesStream(snap) {
+			s.ToDo = append(s.ToDo, latest.slotToDo(snap)...)
 			s.LagSeconds = new(latest.slotLagNow().Unconfirmed.Seconds())
 		}
 		if latest.lacksLeader() && !snap.restartsForTopic() {
@@ -252,6 +252,9 @@ func (s *sample) firstPoisonText(rows int64) string {
 	text := "event " + first.EventID
 	if first.Topic != "" {
 		text += " for topic " + first.Topic
+	}
+	if first.Error != "" {
+		text += " (" + first.Error + ")"
 	}
 	text = strings.Join(strings.Fields(text), " ") // the page would take an indented line of these values for SQL
 

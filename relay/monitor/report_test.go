@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"walrelay/postgres/deadletter"
 	"walrelay/postgres/slot"
 	"walrelay/sink"
 )
@@ -94,5 +95,42 @@ func TestChangeOfModeIsNoLackOfALeader(t *testing.T) {
 		if s := m.Status(); *s.HasLeader != switching || (len(s.ToDo) == 0) != switching {
 			t.Errorf("switching %t: has a leader %t, to do %v", switching, *s.HasLeader, s.ToDo)
 		}
+	}
+}
+
+func TestResolvedErrorIsNotTheCauseOfAnOutage(t *testing.T) {
+	ago := func(seconds time.Duration) time.Time { return time.Now().Add(-seconds * time.Second) }
+	failure := &Failure{Text: "disk full", At: ago(100)}
+	for name, c := range map[string]struct {
+		snap  Snapshot
+		cause bool
+	}{
+		"a later session is silent": {Snapshot{LastMessage: ago(40)}, false},
+		"a later session has ended": {Snapshot{DownSince: new(ago(40))}, false},
+		"no session has worked":     {Snapshot{DownSince: new(ago(101))}, true},
+	} {
+		c.snap.SourceErr = errors.New("not streaming")
+		c.snap.Progress.SessionError = failure
+		if reason := statusOf(c.snap, nil).Reason; strings.Contains(reason, failure.Text) != c.cause {
+			t.Errorf("%s: the reason is %q", name, reason)
+		}
+	}
+}
+
+func TestLagOfAPauseIsNoProblemOfTheNewStream(t *testing.T) {
+	for age, reported := range map[time.Duration]bool{time.Second: false, 20 * time.Second: true} {
+		snap := Snapshot{Progress: Progress{Leader: true, Since: time.Now().Add(-age)}}
+		reading := &SlotState{Status: slot.Status{At: time.Now(), Slot: true, ActivePID: 7}}
+		s := statusOf(snap, &sample{HasLeader: true, Slot: reading, SlotLag: &slotLag{Unconfirmed: time.Hour}})
+		if (len(s.ToDo) > 0) != reported || (s.LagSeconds != nil) != reported {
+			t.Errorf("after streaming for %v, the lag is %v, and the actions are %v", age, s.LagSeconds, s.ToDo)
+		}
+	}
+}
+
+func TestDeadLetterShowsItsError(t *testing.T) {
+	s := sample{FirstPoison: deadletter.Poison{EventID: "7", Topic: "orders", Error: "the headers are\n    no object"}}
+	if got, want := s.firstPoisonText(1), ": event 7 for topic orders (the headers are no object)"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -167,7 +167,15 @@ func (s *sample) lagCause(snap Snapshot) ToDo {
 			fmt.Sprintf("ps -p %d -o stat,cmd  # on the database's host; if that process is running, check the network", s.Slot.ActivePID)}
 	}
 
-	return ToDo{"the cause is unknown", "read the relay's log, and run walrelay doctor"}
+	return unknownCause
+}
+
+var unknownCause = ToDo{"the cause is unknown", "read the relay's log, and run walrelay doctor"}
+
+// predatesStream reports whether the sample has an old lag that a new stream has had no time to confirm, as after a pause.
+func (s *sample) predatesStream(snap Snapshot) bool {
+	young := snap.streaming() && time.Since(snap.Progress.Since) < maxReadingAge && s.Slot.At.Sub(snap.Progress.Since) < sampleInterval
+	return young && s.SlotLag.needsCause() && (s.Slot.ActivePID == 0 || s.lagCause(snap) == unknownCause)
 }
 
 // SlotStalled begins the ToDo of Peek for a slot that has not advanced for a minute.

@@ -96,6 +96,15 @@ const MaxTopics = 50
 
 func (s *Snapshot) streaming() bool { return s.Progress.Leader && s.Poll == nil }
 
+// sessionErrorLasts reports whether there is a session error, and no session has worked since.
+func (s *Snapshot) sessionErrorLasts() bool {
+	workedUntil := s.LastMessage
+	if s.DownSince != nil {
+		workedUntil = *s.DownSince
+	}
+	return s.Progress.SessionError != nil && !s.Progress.SessionError.At.Before(workedUntil)
+}
+
 // oldestRecord returns the age of the oldest unacknowledged record, whether it was sent or is queued.
 func (s *Snapshot) oldestRecord() time.Duration { return max(s.OldestInFlight, s.OldestQueued) }
 

@@ -19,6 +19,7 @@ const number = v => v >= 10 || v === 0 ? whole.format(v) : fine.format(v);
 const optional = (v, format) => known(v) ? format(v) : "–";
 const ms = v => v >= 1000 ? fine.format(v / 1000) + " s" : number(v) + " ms";
 const pipelines = n => `${whole.format(n)} pipeline${n === 1 ? "" : "s"}`;
+const rowCount = n => `${whole.format(n)} row${n === 1 ? "" : "s"}`;
 const nameOf = s => [s.pipeline, s.shard && "shard " + s.shard].filter(Boolean).join(", ");
 const colorOf = (state, problem) => !problem ? "good" : ["failed", "not ready", "no leader", "lagging"].includes(state) ? "bad" : "warn";
 
@@ -156,7 +157,8 @@ function pipelineRow(p) {
   const link = el("a", { href: "?" + new URLSearchParams({ pipeline: p.pipeline || "", shard: parseInt(p.shard) || "" }) }, nameOf(p));
   const summarized = p.state === "topic paused" && !report.summary.names; // the note above the table has the command
   const detail = p.problem && !summarized ? notes(p) : [el("div", { class: "soft" }, `${p.database} · ${p.table}`)];
-  if (standby && since(p.counted_at) >= 10) detail.push(el("div", { class: "soft" }, "checked " + ago(p.counted_at))); // rarely, for a pooled table
+  const outdated = (standby || !p.ready) && since(p.counted_at) >= 10; // a standby seldom checks a pooled table
+  if (p.counted_at && outdated) detail.push(el("div", { class: "soft" }, "checked " + ago(p.counted_at)));
 
   const figures = [
     optional(standby ? null : p.events_per_second, number), // a standby does not know the leader's rate
@@ -303,7 +305,7 @@ function showPipeline(s) {
 
   showFigures($("latency"), ["", "p50", "p95", "p99"], (s.latency || []).map(l => [l.stage, ms(l.p50_ms), ms(l.p95_ms), ms(l.p99_ms)]),
     unrecorded || "no events in the last minute");
-  showFigures($("dead-letters"), ["", "rows", "since"], (s.set_aside || []).map(group => [reasonOf(group), whole.format(group.rows), ago(group.since)]),
+  showFigures($("dead-letters"), ["", "count", "since"], (s.set_aside || []).map(group => [reasonOf(group), rowCount(group.rows), ago(group.since)]),
     known(s.counted_at) ? "none" : "unknown");
 
   showFacts($("facts"), [

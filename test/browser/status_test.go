@@ -137,3 +137,22 @@ func TestIncidentIsDescribedExactly(t *testing.T) {
 	})))
 	b.await("recent error", "(20 s ago), from Kafka, now over: connection refused")
 }
+
+func TestFiguresFromBeforeAnOutageAreDated(t *testing.T) {
+	down := func(s *status.Report) {
+		s.Ready = false
+		s.Reason = "connection refused"
+		s.Pending = new(int64(0))
+		s.Counted = new(now.Add(-80 * time.Second))
+	}
+	open(t, desktop, overview(streaming(named("a"), down), streaming(named("b")))).await("checked 1 min 20 s ago")
+}
+
+func TestCountOfDeadLettersHasAUnit(t *testing.T) {
+	b := open(t, phone, streaming(func(s *status.Report) {
+		s.Counted = &now
+		s.DeadLetters = []monitor.DeadLetterCount{{Reason: "poison", Code: "too_large", Rows: 1, Oldest: now.Add(-2 * time.Minute)}}
+	}))
+	b.await("1 row\t2 min")
+	b.expect("document.documentElement.scrollWidth <= innerWidth", "true")
+}
