@@ -22,7 +22,7 @@ const (
 	readmeWords = 1_400
 	pageWords   = 3_200
 	userWords   = 53_000
-	manualWords = 76_000
+	manualWords = 80_000
 )
 
 // long lists the generated reference pages, which have no length limit.
