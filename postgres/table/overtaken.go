@@ -19,7 +19,7 @@ const overtakenMargin = "interval '1 hour'"
 func (o *Outbox) MarkedSQL(info Info) string {
 	marked := "false"
 	if info.HasPublishedAt {
-		marked = EventTimeSQL("l."+postgres.Ident(o.Columns.PublishedAt)) + " IS NOT NULL"
+		marked = "l." + postgres.Ident(o.Columns.PublishedAt) + " > '1971-01-01'"
 	}
 
 	m := info.Model

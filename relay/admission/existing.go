@@ -93,7 +93,7 @@ type backlog struct {
 
 func (o Options) readBacklog(ctx context.Context, conn *pgx.Conn, info table.Info) (b backlog, err error) {
 	b.history = "no relay has run on it before"
-	b.skip = "RELAY_EXISTING_ROWS=skip to mark them as published without sending them"
+	b.skip = "set RELAY_EXISTING_ROWS=skip to mark them as published without sending them"
 	b.rows, b.age, err = o.Outbox.CountPending(ctx, conn, info, maxAutoRows+1)
 	return b, err
 }
@@ -216,11 +216,4 @@ func CheckLostSlot(ctx context.Context, conn *pgx.Conn, table table.Outbox, info
 	src := Options{Outbox: &table, Existing: existing, Log: slog.New(slog.DiscardHandler)}
 	_, _, err := src.Unknown(ctx, conn, info, true)
 	return err
-}
-
-// CheckExisting returns the error, if any, with which RELAY_EXISTING_ROWS=auto would refuse the
-// first start. It is read-only.
-func CheckExisting(ctx context.Context, conn *pgx.Conn, table table.Outbox, info table.Info) error {
-	src := Options{Outbox: &table, Existing: AutoRows, Log: slog.New(slog.DiscardHandler)}
-	return src.applyExisting(ctx, conn, info)
 }

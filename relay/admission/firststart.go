@@ -145,31 +145,37 @@ func (t *Tables) storeFirstSettings(ctx context.Context, conn *pgx.Conn, info ta
 	return states.ReplaceLastLeader(ctx, conn, info.TableOID, state.LastLeader{}, leader)
 }
 
-// CheckFirstStart reports whether RELAY_EXISTING_ROWS has yet to be applied or a trial was abandoned, and returns the
-// error with which the relay would refuse to start now. It changes no row of the outbox, and logs nothing.
+// CheckFirstStart reports whether the first start is still to come or its trial was abandoned, and returns the error with
+// which the relay would refuse to start now. It changes no row of the outbox, and logs nothing.
 func (o Options) CheckFirstStart(ctx context.Context, conn *pgx.Conn, info table.Info) (firstStart bool, err error) {
-	o.Log = slog.New(slog.DiscardHandler)
 	stored, why, err := state.For(o.Outbox).ReadState(ctx, conn, info)
-	if err != nil || why != "" || o.Outbox.AfterPublish == checkpoint.Keep {
+	if err != nil || why != "" {
+		return false, err
+	}
+	if stored.Phase == state.Unknown {
+		return true, o.CheckExisting(ctx, conn, info)
+	}
+
+	trial, err := state.For(o.Outbox).QueueTrial(ctx, postgres.NewBatch(conn))()
+	if err != nil || !isAbandoned(trial) {
 		return false, err
 	}
 
-	if stored.Phase != state.Unknown {
-		trial, err := state.For(o.Outbox).QueueTrial(ctx, postgres.NewBatch(conn))()
-		if err != nil || !isAbandoned(trial) {
-			return false, err
-		}
-		return true, o.checkAbandoned(ctx, conn, info)
-	}
+	o.Log = slog.New(slog.DiscardHandler)
+	return true, o.checkAbandoned(ctx, conn, info)
+}
 
-	switch o.Existing {
-	case AutoRows:
-		err = CheckExisting(ctx, conn, *o.Outbox, info)
-	case SkipRows:
-		err = o.Outbox.CheckSkippable(info)
+// CheckExisting is CheckFirstStart for a table that is known to have had no relay.
+func (o Options) CheckExisting(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	o.Log = slog.New(slog.DiscardHandler)
+	switch {
+	case o.Outbox.AfterPublish == checkpoint.Keep, o.Existing == PublishRows:
+	case o.Existing == AutoRows:
+		return o.applyExisting(ctx, conn, info)
+	default:
+		if err := o.Outbox.CheckSkippable(info); err != nil {
+			return err
+		}
 	}
-	if err != nil {
-		return true, err
-	}
-	return true, o.checkTopics(ctx, conn, info)
+	return o.checkTopics(ctx, conn, info)
 }

@@ -27,13 +27,13 @@ const (
 )
 
 // checkTopics refuses a first start that would create default topics for events that another publisher has sent elsewhere.
-// It passes unless Kafka answers promptly, and if o has no Partitioner.
+// It passes unless Kafka answers promptly.
 func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	p := o.Partitioner
 	named := func(variable string) bool {
 		return slices.Contains([]string{"ROUTER_TOPIC", "ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME"}, variable)
 	}
-	if p.Routes == nil || slices.ContainsFunc(o.Outbox.Choices.Explicit, named) {
+	if slices.ContainsFunc(o.Outbox.Choices.Explicit, named) {
 		return nil
 	}
 

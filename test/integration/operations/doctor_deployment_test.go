@@ -30,7 +30,7 @@ func newDeployment(t *testing.T, kafka *harness.Cluster, opts ...harness.Option)
 	c := &deployment{kafka: kafka, server: harness.Fresh(t, append(opts, harness.NoSync())...), path: programs(t)}
 	c.db = c.server.Database(t)
 	c.env = map[string]string{"DATABASE_URL": c.db.URL(), "KAFKA_BROKERS": kafka.Brokers(), "RELAY_MODE": "wal", "HTTP_ADDR": "127.0.0.1:0",
-		"ROUTER_SERVICE": strings.ReplaceAll(c.db.Name, "_", "-")}
+		"ROUTER_SERVICE": strings.ReplaceAll(c.db.Name, "_", "-"), "ROUTER_TOPIC": "{service}.{aggregate}.{event}"} // the table has a published row
 	c.shell(t, nil, "walrelay migrate up")
 	c.db.Exec(t, c.shell(t, nil, "walrelay migrate role"))
 	as, err := pgx.ParseConfig(c.db.URL())

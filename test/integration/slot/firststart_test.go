@@ -103,6 +103,12 @@ func (to takeover) refusal(texts ...string) string {
 	return text
 }
 
+func (to takeover) expectDoctorFails(texts ...string) {
+	to.t.Helper()
+	failures := slices.DeleteFunc(to.Doctor(to.t), func(f fixture.Finding) bool { return f.Status != "fail" || f.Check != "rows" })
+	fixture.Contains(to.t, fmt.Sprint(failures), texts...)
+}
+
 func (to takeover) runPrintedSQL(message string) {
 	for part, isSQL := range postgres.SplitSQL(message) {
 		if isSQL {
@@ -221,6 +227,7 @@ func TestAbandonedTrial(t *testing.T) {
 			to.DB.Exec(t, largeBacklog)
 			to.DB.Exec(t, ageTheState)
 			to.set("KAFKA_PARTITIONER=crc32")
+			to.expectDoctorFails("skip applies only once")
 			to.refusal("more than 10000 unpublished rows")
 			to.runPrintedSQL(to.refusal("skip applies only once", "RELAY_EXISTING_ROWS=publish", "walrelay slot drop"))
 			if mode == "wal" {
@@ -274,6 +281,7 @@ func TestFirstStartAsksForTheEarlierPublishersTopics(t *testing.T) {
 			to.insert(1, "now()", "now()")
 			to.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', 'b', 'paid' FROM generate_series(1, 200)")
 
+			to.expectDoctorFails("set ROUTER_TOPIC")
 			to.refusal("another publisher has marked rows", "("+to.Service+".order.created)", "set ROUTER_TOPIC={service}.{aggregate}.{event}")
 			left := to.DB.Text(t, "SELECT (SELECT count(*) FROM walrelay_state) || ' ' || count(*) FROM outbox WHERE published_at IS NULL")
 			if left != "0 200" {
@@ -345,12 +353,7 @@ func TestFirstStartRefusesOvertakenRows(t *testing.T) {
 		('Customer', 'a', 'created', now() - interval '30 days', NULL), ('Order', 'b', 'created', now() - interval '30 days', NULL),
 		('Order', '', 'created', now() - interval '30 days', NULL), ('Order', '', 'created', now(), now())`)
 
-	findings := to.Doctor(t)
-	i := slices.IndexFunc(findings, func(f fixture.Finding) bool { return f.Status == "fail" && f.Check == "rows" })
-	if i < 0 {
-		t.Fatalf("doctor does not fail: %v", findings)
-	}
-	fixture.Contains(t, fmt.Sprint(findings[i]), "1 of them would follow newer events", "UPDATE")
+	to.expectDoctorFails("1 of them would follow newer events", "UPDATE")
 
 	to.runPrintedSQL(to.refusal("6 unpublished rows", "1 of them would follow newer events", "RELAY_EXISTING_ROWS=publish"))
 	to.Relay(t).Await(t, "5 unpublished rows")
