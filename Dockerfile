@@ -19,6 +19,8 @@ COPY --from=build /notices /usr/share/doc/walrelay
 COPY --from=build /walrelay /walrelay
 # Metrics and health checks must be reachable from outside the container.
 ENV HTTP_ADDR=:8080
+# kubectl exec and docker exec bypass the entry point, and must find the commands that the relay prints.
+ENV PATH=/
 EXPOSE 8080
 USER 65532:65532
 HEALTHCHECK --interval=10s --timeout=3s --start-period=10s CMD ["/walrelay", "healthcheck"]

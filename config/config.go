@@ -84,7 +84,7 @@ func load(environ, optional []string, unknown Problems, warnings []string) (cfg 
 
 	files, unreadable := readSecretFiles(vars)
 	problems = append(problems, unreadable...)
-	problems = append(problems, expandOwnTable(vars)...)
+	problems = append(problems, expandOwnTable(&cfg, vars)...)
 	problems = append(problems, parse(&cfg, vars, optional)...)
 	problems = append(problems, checkDiscovery(cfg, vars)...)
 	setSecretFiles(&cfg, files)

@@ -43,10 +43,15 @@ func expandTable(vars map[string]string, t outbox.Table) (problems Problems) {
 
 // expandOwnTable applies expandTable to the variables of a pipeline. With OUTBOX_TABLES, the default
 // table serves as an example, so that the templates can be validated.
-func expandOwnTable(vars map[string]string) Problems {
+func expandOwnTable(cfg *Config, vars map[string]string) Problems {
 	t, err := outbox.ParseTable(cmp.Or(vars["OUTBOX_TABLE"], "outbox"))
 	if err != nil || vars["RELAY_PIPELINES"] == "" && vars["OUTBOX_TABLES"] == "" {
 		return nil // validate reports an invalid name
+	}
+
+	cfg.Relay.Templates = make(map[string]string)
+	for _, name := range templated {
+		cfg.Relay.Templates[name] = vars[name]
 	}
 	return expandTable(vars, t)
 }
@@ -126,6 +131,7 @@ func (p Pipeline) ForTable(t outbox.Table, slot, publication string) (Pipeline, 
 
 	var err error
 	own.Config, _, err = load(own.Environ, []string{"KAFKA_BROKERS"}, nil, nil) // the template has checked for it
+	own.Config.Relay.Templates = p.Config.Relay.Templates
 	return own, err
 }
 

@@ -30,8 +30,8 @@ func (a Admin) Setup() setup.Settings {
 		Database: a.Database, URLFile: a.URLFile, Outbox: a.Outbox, AfterPublish: a.Relay.AfterPublish, Router: a.Router,
 		Slot: a.Replication.Slot, Publication: a.Replication.Publication, MessagePrefix: a.Replication.MessagePrefix,
 		OID: a.Internal.TableOID, Program: table.Program(a.Internal.Program), Dial: a.Dial, KeepDeadLetters: a.Relay.KeepDeadLetters,
-		RowLimit: a.Kafka.RowLimit(), Encoded: a.Kafka.Schemas.URL != "", Partitioner: string(a.Kafka.Partitioner),
-		Choices: Options(a).choices(),
+		RowLimit: a.Kafka.RowLimit(), Encoded: a.Kafka.Schemas.URL != "",
+		Choices: Options(a).choices(), Templated: a.Relay.Templates != nil,
 	}
 }
 

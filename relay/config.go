@@ -68,6 +68,9 @@ type Config struct {
 	// Explicit lists, separated by commas, variables that were set although they may have their default, which therefore does
 	// not count as lost. The walrelay command derives it from the environment. Programs use Accept.
 	Explicit string
+
+	// Templates is not nil in a pipeline. It has the values of variables before {schema} and {table} were replaced, for messages.
+	Templates map[string]string
 }
 
 // UsesDeadLetters reports whether unpublishable rows are dead-lettered instead of halting the relay.

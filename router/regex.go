@@ -37,7 +37,8 @@ func compileRegex(expression string) (written, whole *regexp.Regexp, err error) 
 // that does not match is used as the topic.
 func (r *Router) renderMatch(ev *outbox.Event, aggregate, event string) (string, error) {
 	if ev.AggregateType == nil {
-		return "", unroutable("aggregate type is NULL, and ROUTER_TOPIC_REGEX needs it: unset ROUTER_TOPIC_REGEX if no row has that value, or set the aggregate type")
+		return "", unroutable("aggregate type is NULL, and ROUTER_TOPIC_REGEX needs it: " +
+			"unset ROUTER_TOPIC_REGEX and run walrelay accept if no row has that value, or set the aggregate type")
 	}
 
 	of := string(ev.AggregateType)

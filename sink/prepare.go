@@ -59,7 +59,7 @@ func (e *Entry) serialize(s *registry.Schema) error {
 
 	if !textscan.Valid(e.payload) {
 		return &RowError{e.Record.Topic, NoSchema,
-			errors.New("the value is neither JSON nor in the Confluent wire format: correct the payload, or unset ROUTER_SCHEMA_REGISTRY_URL")}
+			errors.New("the value is neither JSON nor in the Confluent wire format: correct the payload, or unset ROUTER_SCHEMA_REGISTRY_URL and run walrelay accept")}
 	}
 
 	if s.Validator != nil {

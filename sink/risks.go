@@ -108,7 +108,7 @@ func (t *topic) warnIfExpired(at, now time.Time, log *slog.Logger) {
 
 	log.Warn("a row's timestamp is older than its topic's retention: kafka may delete the event before it is consumed",
 		"topic", t.name, "timestamp", at.UTC(), "retention", period,
-		"remedy", "unset ROUTER_TIMESTAMP, raise the topic's retention.ms, or set its message.timestamp.type to LogAppendTime; "+
+		"remedy", "unset ROUTER_TIMESTAMP and run walrelay accept, raise the topic's retention.ms, or set its message.timestamp.type to LogAppendTime; "+
 			"then insert the deleted events again, or, only with RELAY_AFTER_PUBLISH=mark, replay them")
 }
 

@@ -29,10 +29,24 @@ func Scope(log *slog.Logger) *slog.Logger {
 
 // Warn logs a warning, unless a logger of the same scope has logged one with this key.
 func Warn(log *slog.Logger, key, msg string, args ...any) {
-	if s, scoped := log.Handler().(scope); scoped && log.Enabled(context.Background(), slog.LevelWarn) {
-		if _, repeated := s.warned.LoadOrStore(key, true); repeated {
-			return
-		}
+	if log.Enabled(context.Background(), slog.LevelWarn) && First(log, key) {
+		log.Warn(msg, args...)
 	}
-	log.Warn(msg, args...)
+}
+
+// First records a key, and reports whether it is new to the logger's scope.
+func First(log *slog.Logger, key string) bool {
+	s, scoped := log.Handler().(scope)
+	if !scoped {
+		return true
+	}
+
+	_, repeated := s.warned.LoadOrStore(key, true)
+	return !repeated
+}
+
+// Forget makes a key new again. It is false if a logger of the same scope has already done so.
+func Forget(log *slog.Logger, key string) bool {
+	s, scoped := log.Handler().(scope)
+	return !scoped || s.warned.CompareAndDelete(key, true)
 }

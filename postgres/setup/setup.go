@@ -4,15 +4,10 @@
 package setup
 
 import (
-	"cmp"
-	"slices"
-	"strings"
-
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
-	"walrelay/outbox/identity"
 	"walrelay/postgres"
 	"walrelay/postgres/shard"
 	"walrelay/postgres/slot"
@@ -28,8 +23,8 @@ type Settings struct {
 	AfterPublish      checkpoint.AfterPublish
 	KeepDeadLetters   bool
 	Router            router.Config
-	Partitioner       string
-	Choices           table.Choices // without the service
+	Choices           table.Choices // without the service and the names of the table
+	Templated         bool          // {schema} and {table} in Choices stand for those names
 
 	RowLimit int  // bytes; also limits a value that the router expands. 0 is no limit.
 	Encoded  bool // a value may be sent as Avro or Protobuf, which can be far smaller than its JSON
@@ -93,36 +88,8 @@ func Routed(s Settings) (*table.Outbox, *router.Router, error) {
 	o.MissingColumn = r.Missing
 	o.Service = r.Service()
 	o.ServiceSet = s.Router.Service != ""
-	o.Routing = s.routing()
-	o.Choices = s.Choices
 	o.Choices.Allows = r.Allows
-	o.Choices.Service = s.Router.ServiceOf(o.DatabaseName())
 	return o, r, nil
-}
-
-// routing applies the defaults, so that setting a variable to its default is no change.
-func (s Settings) routing() table.Routing {
-	entries := strings.Split(strings.Join(strings.Fields(s.Router.TopicMap), ""), ",")
-	slices.Sort(entries)
-
-	format := identity.Format(s.Router.Format)
-	r := table.Routing{
-		Topic:       cmp.Or(s.Router.Topic, identity.DefaultTopic(format)),
-		TopicMap:    strings.Trim(strings.Join(entries, ","), ","),
-		TopicRegex:  s.Router.TopicRegex,
-		TopicRename: s.Router.TopicRename,
-		AggregateID: s.Outbox.Columns.AggregateID,
-		Format:      s.Router.Format,
-		Partitioner: cmp.Or(s.Partitioner, "murmur2"),
-		Registry:    s.Encoded,
-	}
-
-	if format == identity.Debezium {
-		r.KeyConverter = cmp.Or(s.Router.KeyConverter, "string")
-	} else {
-		r.PartitionKey = s.Outbox.Columns.PartitionKey
-	}
-	return r
 }
 
 // Connected is like Outbox for a caller that has a connection and a parsed name instead of
@@ -149,5 +116,12 @@ func (s Settings) complete(o table.Outbox) *table.Outbox {
 	o.KeepsDeadLetters = s.KeepDeadLetters
 	o.HadRelay = state.HadRelay
 	o.DroppedMark = state.DroppedMark
+
+	o.Choices = s.Choices
+	o.Choices.Service = s.Router.ServiceOf(o.DatabaseName())
+	if s.Templated {
+		o.Choices.Schema = o.Table.Schema
+		o.Choices.Table = o.Table.Name
+	}
 	return &o
 }

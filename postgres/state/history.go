@@ -1,9 +1,34 @@
 package state
 
 import (
+	"reflect"
 	"slices"
 	"time"
+
+	"walrelay/postgres/table"
 )
+
+// maxPeriods limits Leaders.Earlier, which every session reads.
+const maxPeriods = 50
+
+// Replace makes p the current profile. now is the server's time, and final is Period.Final.
+func (h *Leaders) Replace(p table.Profile, now time.Time, final bool) {
+	h.Earlier = slices.Clone(h.Earlier)
+	if n := len(h.Earlier); h.Changes.Announced && n > 0 { // the previous leader may have published until now
+		h.Earlier[n-1].Until = now
+		h.Changes.Topics = now
+	}
+	h.Changes.Announced = false
+
+	if h.Current.Variables != nil && !reflect.DeepEqual(h.Current, p) {
+		h.Earlier = append(h.Earlier, Period{Profile: h.Current, Until: now, Final: final})
+		h.Earlier = h.Earlier[max(0, len(h.Earlier)-maxPeriods):]
+		if !h.Current.SameTopics(p) {
+			h.Changes.Topics = now
+		}
+	}
+	h.Current = p
+}
 
 // Span is a period by the server's clock. From is zero if it has no known start, and Until if it has not ended.
 type Span struct{ From, Until time.Time }
@@ -19,12 +44,22 @@ func (all Spans) Overlap(from, to time.Time) bool {
 // OtherTopics returns the periods in which a leader of any shard had other topics or another format than this outbox, which
 // must come from setup.Routed.
 func (t Table) OtherTopics(shards []Record) (spans Spans) {
+	own := t.outbox.Choices.Profile
 	for _, r := range shards {
-		if !r.Changes.Topics.IsZero() {
-			spans = append(spans, Span{Until: r.Changes.Topics})
+		var from time.Time
+		for i, p := range r.Earlier {
+			span := Span{From: from, Until: p.Until}
+			if r.Changes.Announced && i == len(r.Earlier)-1 {
+				span.Until = r.Now
+			}
+			if !own.SameTopics(p.Profile) {
+				spans = append(spans, span)
+			}
+			from = p.Until
 		}
-		if t.ChangesTopics(r.Settings) {
-			spans = append(spans, Span{From: r.Changes.Topics})
+
+		if r.Current.Variables != nil && !own.SameTopics(r.Current) {
+			spans = append(spans, Span{From: from})
 		}
 	}
 	return spans

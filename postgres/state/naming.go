@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/plain"
 	"walrelay/postgres"
 	"walrelay/postgres/table"
 )
@@ -32,29 +33,30 @@ func (t Table) CheckNaming(ctx context.Context, conn *pgx.Conn, info table.Info)
 
 	all, err := t.ReadRecords(ctx, conn, info)
 	for _, last := range all {
-		if d := last.renamedDatabase(t.outbox); len(d) > 0 && last.Service != "" {
-			return &postgres.FatalError{Reason: d.String(), Remedy: d.Correction()}
+		if why := last.RenamedDatabase(t.outbox); why != nil && last.Service != "" {
+			return why
 		}
 	}
 	return err
 }
 
-// renamedDatabase reports another name of the database, unless ROUTER_SERVICE is set or the topics are known to keep their service.
-func (n Naming) renamedDatabase(o *table.Outbox) Differences {
+// RenamedDatabase reports another name of the database, unless ROUTER_SERVICE is set or the topics are known to keep their service.
+func (n Naming) RenamedDatabase(o *table.Outbox) *postgres.FatalError {
 	now := namingOf(o)
 	if o.ServiceSet || n.Database == "" || now.Database == n.Database || now.Service != "" && now.Service == n.Service {
 		return nil
 	}
 
-	d := Difference{
-		Variable: ServiceVariable,
-		Text:     fmt.Sprintf("table %s was published from database %q, and is now in %q", o.Table, n.Database, now.Database),
-		Fix:      "correct DATABASE_URL, or set ROUTER_SERVICE",
+	why := &postgres.FatalError{
+		Reason: fmt.Sprintf("the table was published from database %q, and is now in %q", n.Database, now.Database),
+		Remedy: "correct DATABASE_URL, or set ROUTER_SERVICE",
 	}
 	if now.Service != "" && n.Service != "" {
-		d.Text += ": without ROUTER_SERVICE, that would rename its topics"
-		d.Fix = fmt.Sprintf("set ROUTER_SERVICE=%s to continue the existing topics, or ROUTER_SERVICE=%s if this is a copy that needs its own",
-			n.Service, now.Service)
+		why.Reason += ": without ROUTER_SERVICE, that would rename its topics"
 	}
-	return Differences{d}
+	if now.Service != "" && n.Service != "" && n.Service != Unrecorded {
+		why.Remedy = fmt.Sprintf("set ROUTER_SERVICE=%s if this database replaces %q and continues its topics, "+
+			"or ROUTER_SERVICE=%s if it is a copy that needs its own", plain.Quote(n.Service), n.Database, now.Service)
+	}
+	return why
 }

@@ -30,14 +30,14 @@ func TestRenamedDatabase(t *testing.T) {
 	} {
 		o := &table.Outbox{Database: new(pgx.ConnConfig), Service: c.now.Service, ServiceSet: c.set}
 		o.Database.Database = c.now.Database
-		d := c.last.renamedDatabase(o)
+		d := c.last.RenamedDatabase(o)
 		if (d != nil) != (c.choices != nil) {
 			t.Errorf("%s: got %v", name, d)
 		}
 
 		for _, choice := range c.choices {
-			if !strings.Contains(d.Correction(), "ROUTER_SERVICE="+choice+" ") {
-				t.Errorf("%s: %v does not offer %s", name, d.Correction(), choice)
+			if !strings.Contains(d.Remedy, "ROUTER_SERVICE="+choice+" ") {
+				t.Errorf("%s: %v does not offer %s", name, d.Remedy, choice)
 			}
 		}
 	}
@@ -63,7 +63,7 @@ func TestNextNaming(t *testing.T) {
 		got := c.last.NextNaming(o)
 		o.Service = restored.Service
 		o.ServiceSet = false
-		if d := got.renamedDatabase(o); got != c.want || (d != nil) != c.refusesOthers {
+		if d := got.RenamedDatabase(o); got != c.want || (d != nil) != c.refusesOthers {
 			t.Errorf("%s: got %v, want %v; another relay gets %v", name, got, c.want, d)
 		}
 	}

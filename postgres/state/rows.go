@@ -289,28 +289,66 @@ type Settings struct {
 	Naming
 	Marking
 	Selection
-
-	Routing table.Routing `json:"routing,omitzero"` // zero if the last leader has not stored it; see routingOwner
-	Origin  Origin        `json:"origin,omitzero"`  // likewise
-	Changes Changes       `json:"changes,omitzero"`
+	Leaders
 }
 
-// Origin records where the last leader ran, and which variables it had. Lists are sorted and comma-separated. It must hold
-// no secret. Releases up to 6a666abb ignore it, and store none.
-type Origin struct {
-	Variables    string `json:"variables"` // the names of table.Choices.Custom
-	Service      string `json:"service"`   // table.Choices.Service
-	ServiceSet   bool   `json:"service_set"`
-	TopicColumns string `json:"topic_columns"`
-	Brokers      string `json:"brokers"`
+// Leaders is what the gate knows about the leaders of a table or shard. It must hold no credential.
+type Leaders struct {
+	Current table.Profile `json:"current,omitzero"`  // of the last leader, or of a later walrelay accept
+	Earlier []Period      `json:"earlier,omitempty"` // oldest first
+	Guard   DiskGuard     `json:"guard,omitzero"`    // zero if the last leader has not stored it
 
+	Routing Routing `json:"routing,omitzero"` // likewise; see owners
+	Origin  Origin  `json:"origin,omitzero"`  // likewise
+	Changes Changes `json:"changes,omitzero"`
+}
+
+// Period is a profile that has been replaced. It began when the previous one ended.
+type Period struct {
+	table.Profile
+	Until time.Time `json:"until"`           // by the server's clock
+	Final bool      `json:"final,omitempty"` // no rollback leads to it or an earlier one, as after an accepted change
+}
+
+// DiskGuard holds the settings by which a waiting relay limits the slot.
+type DiskGuard struct {
+	Mode           string `json:"mode"`
+	MaxRetainedWAL int64  `json:"max_retained_wal"` // bytes; 0 is unlimited
+}
+
+// Routing records the last leader's Kafka cluster.
+type Routing struct {
+	Cluster string `json:"cluster,omitempty"` // its id; empty if it is unknown
+
+	// Only released.go uses these.
+	Topic        string `json:"topic"`
+	TopicMap     string `json:"topic_map,omitempty"`
+	TopicRegex   string `json:"topic_regex,omitempty"`
+	TopicRename  string `json:"topic_rename,omitempty"`
+	AggregateID  string `json:"aggregate_id"`
+	PartitionKey string `json:"partition_key,omitempty"`
+	KeyConverter string `json:"key_converter,omitempty"`
+	Format       string `json:"format"`
+	Partitioner  string `json:"partitioner"`
+	Registry     bool   `json:"registry,omitempty"`
+}
+
+// Origin records where the last leader ran. Lists are sorted and comma-separated. Releases up to 6a666abb store none.
+type Origin struct {
+	Brokers  string `json:"brokers"`
 	Hosts    string `json:"hosts"` // of DATABASE_URL, without ports
 	Database string `json:"database"`
 	Table    string `json:"table"`
 	Instance string `json:"instance"` // the server's start time and the database's OID
+
+	// Only released.go uses these.
+	Variables    string `json:"variables"`
+	Service      string `json:"service"`
+	ServiceSet   bool   `json:"service_set"`
+	TopicColumns string `json:"topic_columns"`
 }
 
-// Changes records the deliberate changes of the settings, by the server's clock. Releases up to 6a666abb ignore it, and store none.
+// Changes records the deliberate changes of the settings, by the server's clock. Releases up to 6a666abb store none.
 type Changes struct {
 	Topics    time.Time `json:"topics,omitzero"`     // when a leader last began with other topics or another format
 	Accepted  time.Time `json:"accepted,omitzero"`   // when walrelay accept last stored settings
@@ -320,17 +358,18 @@ type Changes struct {
 // Record is the Settings with what was true when they were read.
 type Record struct {
 	Settings
-	Leader string    `json:"leader"` // the host and process id of the last leader, if they are known
-	Moved  bool      `json:"moved"`  // they were stored for another table or in another cluster
-	Now    time.Time `json:"now"`    // on the server, if settings are stored
+	Leader      string    `json:"leader"`       // the host and process id of the last leader, if they are known
+	Moved       bool      `json:"moved"`        // they were stored for another table or in another cluster
+	OtherSystem bool      `json:"other_system"` // they were stored in another cluster
+	Now         time.Time `json:"now"`          // on the server, if settings are stored
 }
 
-// routingOwner is stored with the Settings. Releases up to 83c59149 leave a Routing in place although it is not theirs,
-// and replace only the name of the last leader. Later ones write that name twice, so a Routing counts if both are equal.
-// Releases up to 6a666abb do the same to an Origin and a Record.Leader, so those have a third copy of the name.
-type routingOwner struct {
-	Owner       Process `json:"routing_of,omitempty"`
-	OriginOwner Process `json:"origin_of,omitempty"`
+// owners is stored with the Settings. A release leaves the fields that it does not know in place, and replaces only the name of
+// the last leader. Each group of fields therefore has a copy of that name, and counts only while the two are equal.
+type owners struct {
+	RoutingOwner Process `json:"routing_of,omitempty"` // releases up to 83c59149 do not write it
+	OriginOwner  Process `json:"origin_of,omitempty"`  // up to 6a666abb; also for Record.Leader
+	CurrentOwner Process `json:"current_of,omitempty"` // up to 7abde496; also for Leaders.Guard
 }
 
 // Selection records which rows the last leader took for pending, and where it marked them. It is zero with keep.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"reflect"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
@@ -66,29 +67,36 @@ ORDER BY s.outbox <> %[3]s, s.updated_at DESC LIMIT 1`, t.SQLName(), settingsRow
 
 func (t Table) queueRecord(ctx context.Context, b *postgres.Batch, info table.Info) func() (Record, error) {
 	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:settings-read */ SELECT (coalesce(s.snapshot, '{}')::jsonb
-  || jsonb_build_object('moved', s.table_oid <> %d OR s.system_id <> c.system_identifier, 'now', now()))::json %s`,
+  || jsonb_build_object('moved', s.table_oid <> %d OR s.system_id <> c.system_identifier,
+       'other_system', s.system_id <> c.system_identifier, 'now', now()))::json %s`,
 		info.TableOID, t.fromSettingsSQL("$1", info)), t.Name())
 	return func() (Record, error) {
 		var entry struct {
 			Record
 			LastLeader
-			routingOwner
+			owners
 		}
 		if err := rows.Scan(&entry); err != nil && !errors.Is(err, pgx.ErrNoRows) {
 			return Record{}, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
 		}
 
-		if entry.Owner != entry.Process {
-			entry.Routing = table.Routing{}
+		if entry.RoutingOwner != entry.Process {
+			entry.Routing = Routing{}
 		}
 		if entry.OriginOwner != entry.Process {
 			entry.Origin = Origin{}
 			entry.Leader = ""
 		}
+		if !entry.IsZero() && (entry.Current.Variables == nil || entry.CurrentOwner != entry.Process) {
+			entry.Convert(t.outbox.Choices)
+		}
 		entry.Now = entry.Now.UTC()
 		return entry.Record, nil
 	}
 }
+
+// IsZero reports whether no settings are stored.
+func (s Settings) IsZero() bool { return reflect.ValueOf(s).IsZero() }
 
 // Matches reports whether the settings have the same Delivery and AfterPublish.
 func (s Settings) Matches(other Settings) bool {
@@ -123,30 +131,28 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 	return nil
 }
 
-// AmendSettings replaces the fields of the stored settings that Succeed sets. Unlike WriteSettings, it
+// AmendSettings replaces the Naming, Selection and Leaders of the stored settings. Unlike WriteSettings, it
 // preserves the LastLeader. If they are still stored under the old name of a renamed table, it amends a copy.
 func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, info table.Info, s Settings) error {
 	text, err := json.Marshal(struct {
 		Naming
 		Selection
-		Routing table.Routing `json:"routing"`
-		Origin  Origin        `json:"origin"`
-		Changes Changes       `json:"changes"`
-	}{s.Naming, s.Selection, s.Routing, s.Origin, s.Changes})
+		Leaders
+	}{s.Naming, s.Selection, s.Leaders})
 	if err != nil {
 		return err
 	}
 
 	name := postgres.Literal(t.Name())
-	amended := fmt.Sprintf(`(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' || %s::jsonb
-  || jsonb_build_object('routing_of', s.snapshot::jsonb -> 'poller', 'origin_of', s.snapshot::jsonb -> 'poller',
+	amended := fmt.Sprintf(`(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' - 'guard' - 'changes' || %s::jsonb
+  || jsonb_build_object('routing_of', s.snapshot::jsonb -> 'poller', 'origin_of', s.snapshot::jsonb -> 'poller', 'current_of', s.snapshot::jsonb -> 'poller',
        'leader', CASE WHEN s.snapshot::jsonb -> 'origin_of' = s.snapshot::jsonb -> 'poller' THEN s.snapshot::jsonb -> 'leader' END))::text`,
 		postgres.Literal(string(text)))
 	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot)
-SELECT %[2]s, s.shard, s.table_oid, s.system_id, %[3]s FROM (SELECT s.* %[4]s) s%[5]s
-ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = %[3]s, updated_at = now()`,
-		t.SQLName(), name, amended, t.fromSettingsSQL(name, info), t.outbox.GuardSQL("WHERE")))
+SELECT %[2]s, s.shard, %[6]d, s.system_identifier, %[3]s FROM (SELECT s.*, c.system_identifier %[4]s) s%[5]s
+ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = %[3]s, updated_at = now()`,
+		t.SQLName(), name, amended, t.fromSettingsSQL(name, info), t.outbox.GuardSQL("WHERE"), info.TableOID))
 	if err != nil {
 		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
 	}
@@ -200,9 +206,9 @@ func (t Table) ReplaceLastLeader(ctx context.Context, conn *pgx.Conn, tableOID u
 
 	text, err := json.Marshal(struct {
 		LastLeader
-		routingOwner
+		owners
 		Leader string `json:"leader,omitempty"`
-	}{next, routingOwner{next.Process, next.Process}, leader})
+	}{next, owners{next.Process, next.Process, next.Process}, leader})
 	if err != nil {
 		return err
 	}

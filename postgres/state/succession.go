@@ -155,15 +155,3 @@ func (m Marking) Latest(other Marking) Marking {
 	}
 	return m
 }
-
-// Latest combines the records of two shards.
-func (c Changes) Latest(other Changes) Changes {
-	if other.Topics.After(c.Topics) {
-		c.Topics = other.Topics
-	}
-	if other.Accepted.After(c.Accepted) {
-		c.Accepted = other.Accepted
-	}
-	c.Announced = c.Announced || other.Announced
-	return c
-}

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"reflect"
 	"testing"
 	"time"
 
@@ -26,7 +27,7 @@ func TestSucceeding(t *testing.T) {
 		"keep after delete":      {last: Settings{AfterPublish: "delete"}, next: keep, want: keep},
 		"the time is retained":   {last: Settings{AfterPublish: "mark", Marking: left}, next: mark, want: Settings{AfterPublish: "mark", Marking: left}},
 	} {
-		if got := c.next.Succeeding(c.last, c.leavesKeep, now); got != c.want {
+		if got := c.next.Succeeding(c.last, c.leavesKeep, now); !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: got %#v, want %#v", name, got, c.want)
 		}
 	}

@@ -38,9 +38,8 @@ type Outbox struct {
 	MessagePrefix    string // REPLICATION_MESSAGE_PREFIX
 	KeepsDeadLetters bool   // RELAY_KEEP_DEAD_LETTERS
 
-	Service    string  // {service} in topic names; empty if they do not contain it
-	ServiceSet bool    // Service is ROUTER_SERVICE, and not derived from DatabaseName
-	Routing    Routing // without the cluster
+	Service    string // {service} in topic names; empty if they do not contain it
+	ServiceSet bool   // Service is ROUTER_SERVICE, and not derived from DatabaseName
 	Choices    Choices
 
 	Shard               shard.ID // restricts the rows, the state and the advisory lock

@@ -32,7 +32,7 @@ type Acceptance struct {
 }
 
 // Review returns what Store would change, or nothing if no relay with these settings waits. It only reads.
-func (a Acceptance) Review(ctx context.Context) (d state.Differences, err error) {
+func (a Acceptance) Review(ctx context.Context) (d Differences, err error) {
 	err = a.withPlan(ctx, func(_ *pgx.Conn, _ table.Info, p acceptPlan) error {
 		d = p.differences
 		return nil
@@ -59,12 +59,12 @@ func (a Acceptance) Store(ctx context.Context) error {
 }
 
 type acceptPlan struct {
-	differences state.Differences
+	differences Differences
 	next        map[shard.ID]state.Settings
 	firstStart  bool // no shard has stored settings
 }
 
-func (p *acceptPlan) add(d state.Differences) {
+func (p *acceptPlan) add(d Differences) {
 	for _, one := range d {
 		if !p.differences.Has(one.Variable) {
 			p.differences = append(p.differences, one)
@@ -123,22 +123,23 @@ func (a Acceptance) plan(ctx context.Context, conn *pgx.Conn, info table.Info) (
 		return p, err
 	}
 
-	facts, err := t.ReadFacts(ctx, conn, records[0], info, found, a.Cluster)
+	c, err := ReadCandidate(ctx, conn, a.Outbox, info, found, records[0])
 	if err != nil {
 		return p, err
 	}
 
-	facts.Strict = true
+	c.Cluster = a.Cluster
+	c.Strict = true
 	for i, id := range shard.All(len(records)) {
-		if last := records[i]; last.Settings != (state.Settings{}) {
-			p.add(t.Decide(last, info, facts))
-			p.next[id] = t.Accepted(last, info, facts)
+		if last := records[i]; !last.IsZero() {
+			p.add(c.Decide(last))
+			p.next[id] = c.Accepted(last)
 		}
 	}
 
 	if len(p.differences) > 0 { // show the explicit values too, which are stored with them
 		for _, last := range records {
-			p.add(t.Compare(last.Settings, info, a.Cluster))
+			p.add(c.Compare(last.Settings))
 		}
 	}
 	if len(p.next) > 0 {
@@ -147,7 +148,7 @@ func (a Acceptance) plan(ctx context.Context, conn *pgx.Conn, info table.Info) (
 
 	p.firstStart = true
 	for _, id := range slices.Concat(shard.All(len(records)), shard.All(a.Shards)) { // the first relay stores the shard count
-		p.next[id] = t.Accepted(records[0], info, facts)
+		p.next[id] = c.Accepted(records[0])
 	}
 
 	p.differences, err = a.Partitioner.Compare(ctx, conn, a.Outbox, info)
@@ -155,8 +156,8 @@ func (a Acceptance) plan(ctx context.Context, conn *pgx.Conn, info table.Info) (
 }
 
 // checkNoLeader refuses another cluster or service while a leader runs, whose environment the events belong to.
-func (a Acceptance) checkNoLeader(ctx context.Context, conn *pgx.Conn, info table.Info, d state.Differences) error {
-	if !d.Has(state.ClusterVariable) && !d.Has(state.ServiceVariable) {
+func (a Acceptance) checkNoLeader(ctx context.Context, conn *pgx.Conn, info table.Info, d Differences) error {
+	if !d.Has(ClusterVariable) && !d.Has(ServiceVariable) {
 		return nil
 	}
 
@@ -184,7 +185,7 @@ func (a Acceptance) checkNoLeader(ctx context.Context, conn *pgx.Conn, info tabl
 	}
 }
 
-func (a Acceptance) leaderError(ctx context.Context, conn *pgx.Conn, info table.Info, d state.Differences, session string) error {
+func (a Acceptance) leaderError(ctx context.Context, conn *pgx.Conn, info table.Info, d Differences, session string) error {
 	records, _ := state.For(a.Outbox).ReadRecords(ctx, conn, info) // the session identifies the leader too
 	if i := slices.IndexFunc(records, func(r state.Record) bool { return r.Leader != "" }); i >= 0 {
 		session = records[i].Leader + ", " + session

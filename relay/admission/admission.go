@@ -20,7 +20,8 @@ type Options struct {
 	Slots       *slot.Manager
 	DeadLetters *delivery.DeadLetters
 	Existing    ExistingRows
-	Streams     bool // RELAY_MODE is not polling
+	Mode        string // RELAY_MODE
+	Streams     bool   // RELAY_MODE is not polling
 	ExactlyOnce bool
 	Discovered  bool // the table is one of OUTBOX_TABLES
 	Partitioner Partitioner

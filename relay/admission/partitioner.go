@@ -15,7 +15,6 @@ import (
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/postgres"
-	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 	"walrelay/router"
 	"walrelay/sink"
@@ -47,7 +46,7 @@ func (e KafkaError) Unwrap() error { return e.error }
 
 // Compare returns a difference if KAFKA_PARTITIONER is unset, and exactly one other partitioner fits the latest records of a topic.
 // If the table has published rows, it returns a KafkaError while no broker answers, because nothing could be published either.
-func (p Partitioner) Compare(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (state.Differences, error) {
+func (p Partitioner) Compare(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (Differences, error) {
 	if slices.Contains(o.Choices.Explicit, partitionerVariable) || slices.Contains(o.Choices.Explicit, "ROUTER_PARTITION") {
 		return nil, nil
 	}
@@ -76,7 +75,7 @@ func (p Partitioner) Compare(ctx context.Context, conn *pgx.Conn, o *table.Outbo
 		return nil, nil
 	}
 
-	return state.Differences{{
+	return Differences{{
 		Variable: partitionerVariable,
 		Text:     fmt.Sprintf("KAFKA_PARTITIONER is unset, but only %s fits the records in topic %s, so keys would move to other partitions", fitting, topic),
 		Fix:      "set KAFKA_PARTITIONER=" + string(fitting),
@@ -86,7 +85,7 @@ func (p Partitioner) Compare(ctx context.Context, conn *pgx.Conn, o *table.Outbo
 // sampleTopics returns the topics of the newest rows, and those that the settings name. marked is whether one of those rows is not pending.
 func (p Partitioner) sampleTopics(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (topics []string, marked bool, err error) {
 	topics = p.addTopic(topics, p.Routes.Known(new(outbox.Event)))
-	for _, topic := range o.Routing.MappedTopics() {
+	for _, topic := range o.Choices.MappedTopics() {
 		topics = p.addTopic(topics, topic)
 	}
 

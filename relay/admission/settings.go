@@ -29,15 +29,15 @@ const (
 	replacedGrace = 5 * ClusterInterval / 2
 )
 
-// Memory holds the state.Seen of a table or shard. It may outlive a relay. The zero value is ready for use.
+// Memory holds the Seen of a table or shard. It may outlive a relay. The zero value is ready for use.
 type Memory struct {
 	mu   sync.Mutex // also orders the decisions of a SettingsGate
-	seen state.Seen
+	seen Seen
 
 	admitted atomic.Bool // the last decision was made under the advisory lock
 }
 
-// SettingsGate keeps a relay from publishing while state.Table.Decide reports a difference. A session asks it under the advisory
+// SettingsGate keeps a relay from publishing while Candidate.Decide reports a difference. A session asks it under the advisory
 // lock, before it changes anything. A standby asks it too, so that it is not ready and gets no work.
 type SettingsGate struct {
 	Options
@@ -45,43 +45,61 @@ type SettingsGate struct {
 	checked atomic.Pointer[string]    // the cluster id of the last decision; nil before the first
 
 	// Memory.mu guards these.
-	partitioner state.Differences // the result of the check at the first start
-	since       time.Time         // when the wait began
+	partitioner Differences // the result of the check at the first start
+	since       time.Time   // when the wait began
 	logged      string
 
 	// Only the session uses these.
-	sampled  bool // the partitioner was checked
-	admitted state.Record
-	facts    state.Facts
+	sampled   bool // the partitioner was checked
+	admitted  state.Record
+	candidate Candidate
 }
 
 // WaitError is why the gate is closed.
 type WaitError struct {
-	Differences    state.Differences
-	Reason, Remedy string
+	Differences Differences
+	Remedy      string // how to remove the differences
+	Command     string // accepts them
+	Host        string // on which to run Command, unless that names it
 
 	Led   bool // another relay is the leader, and the cluster ids are not known to be equal
 	Quiet bool // the difference may yet disappear by itself
+
+	// GuardsFor is the last leader's settings, if this relay may run the disk guard by them.
+	GuardsFor *state.Settings
 }
 
-func (e *WaitError) Error() string { return e.Reason + ": " + e.Remedy }
-
-// Explain describes the differences of an outbox. command is how to run walrelay accept with its settings.
-func Explain(o *table.Outbox, d state.Differences, command string) *WaitError {
-	return &WaitError{
-		Differences: d,
-		Reason:      fmt.Sprintf("these settings would send the events of table %s elsewhere or in another form: %s", o.Table, d),
-		Remedy:      fmt.Sprintf("%s; or, if the change is intended, run %s (docs/operate/changing-settings.md)", d.Correction(), command),
-	}
+func (e *WaitError) Error() string {
+	return fmt.Sprintf("the relay waits, because %s: %s; %s: %s", e.Differences, e.Remedy, e.Alternative(), e.Command)
 }
 
-// acceptCommand names this host, because kubectl exec would choose a ready pod, which has the old settings.
-func acceptCommand(o *table.Outbox) string {
-	host, _ := os.Hostname() // an empty name leaves the command usable
-	if os.Getenv("KUBERNETES_SERVICE_HOST") != "" && host != "" {
-		return "kubectl exec -it " + plain.Quote(host) + " -- " + o.Command("accept")
+// Alternative introduces Command.
+func (e *WaitError) Alternative() string {
+	if e.Host == "" {
+		return "if the change is intended, run"
 	}
-	return o.Command("accept") + " with the settings of this relay, on host " + plain.Quote(host)
+	return "if the change is intended, run this with the settings of the relay on host " + plain.Quote(e.Host)
+}
+
+// explain names this host, because kubectl exec would choose a ready pod, which has the old settings. One command serves all tenants.
+func (g *SettingsGate) explain(d Differences, led bool) *WaitError {
+	why := &WaitError{Differences: d, Remedy: d.Correction(), Command: g.Outbox.Command("accept"), Led: led}
+	if g.Discovered {
+		why.Command = table.Program("").Command("accept")
+	}
+
+	why.Host, _ = os.Hostname() // an empty name leaves the command usable
+	if os.Getenv("KUBERNETES_SERVICE_HOST") != "" && why.Host != "" {
+		why.Command = "kubectl exec -it " + plain.Quote(why.Host) + " -- " + why.Command
+		why.Host = ""
+	}
+
+	// Unlike the command, the variable would let a stray relay or a second service replace a running leader.
+	if !led && !d.Has(ServiceVariable) {
+		why.Remedy += "; to accept the change without a shell, start the relay once with RELAY_ACCEPT=" + d.Names()
+	}
+	why.Remedy += " (docs/operate/changing-settings.md)"
+	return why
 }
 
 // Waiting returns why the relay waits, or nil.
@@ -97,7 +115,7 @@ func (g *SettingsGate) Outdated() bool {
 // admit decides for a session that holds the advisory lock.
 func (g *SettingsGate) admit(ctx context.Context, conn *pgx.Conn, last state.Record, info table.Info, found state.OwnTables) (err error) {
 	g.admitted = last
-	g.facts, err = state.For(g.Outbox).ReadFacts(ctx, conn, last, info, found, g.Relay.Cluster())
+	g.candidate, err = ReadCandidate(ctx, conn, g.Outbox, info, found, last)
 	if err != nil {
 		return err
 	}
@@ -105,7 +123,8 @@ func (g *SettingsGate) admit(ctx context.Context, conn *pgx.Conn, last state.Rec
 	g.Memory.mu.Lock()
 	defer g.Memory.mu.Unlock()
 	g.Memory.admitted.Store(true)
-	return g.decideLocked(last, info, g.facts, false)
+	g.candidate.Cluster = g.Relay.Cluster()
+	return g.decideLocked(&g.candidate, last, false)
 }
 
 // CheckLeader repeats the decision for a session that holds the advisory lock.
@@ -124,13 +143,14 @@ func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info ta
 		return err
 	}
 
-	facts, err := state.For(g.Outbox).ReadFacts(ctx, conn, last, info, found, g.Relay.Cluster())
+	c, err := ReadCandidate(ctx, conn, g.Outbox, info, found, last)
 	if err != nil {
 		return err
 	}
 
+	c.Cluster = g.Relay.Cluster()
 	led := false
-	if last.Routing.Cluster != "" && facts.Cluster != last.Routing.Cluster {
+	if last.Routing.Cluster != "" && c.Cluster != last.Routing.Cluster {
 		led, err = leader.IsLed(ctx, conn, info.TableOID, g.Outbox.Shard)
 		if err != nil {
 			return err
@@ -144,7 +164,7 @@ func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info ta
 	}
 
 	g.Memory.admitted.Store(false)
-	return g.decideLocked(last, info, facts, led)
+	return g.decideLocked(&c, last, led)
 }
 
 func readStored(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (state.Record, state.OwnTables, error) {
@@ -161,15 +181,14 @@ func readStored(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table
 	return last, found, err
 }
 
-func (g *SettingsGate) decideLocked(last state.Record, info table.Info, facts state.Facts, led bool) error {
-	stored := state.For(g.Outbox)
-	facts.Seen = g.Memory.seen
-	facts.Seen = stored.Observe(last, info, facts, led)
-	g.Memory.seen = facts.Seen
-	g.checked.Store(&facts.Cluster)
+func (g *SettingsGate) decideLocked(c *Candidate, last state.Record, led bool) error {
+	c.Seen = g.Memory.seen
+	c.Observe(last, led)
+	g.Memory.seen = c.Seen
+	g.checked.Store(new(c.Cluster))
 
-	d := stored.Decide(last, info, facts)
-	if last.Settings == (state.Settings{}) {
+	d := c.Decide(last)
+	if last.IsZero() {
 		d = append(d, g.partitioner...)
 	}
 	if len(d) == 0 {
@@ -179,44 +198,47 @@ func (g *SettingsGate) decideLocked(last state.Record, info table.Info, facts st
 	}
 
 	var grace time.Duration
-	onlyCluster := !slices.ContainsFunc(d, func(one state.Difference) bool { return one.Variable != state.ClusterVariable })
 	switch {
-	case facts.Cluster == "" && (d.Has(state.ClusterVariable) || d.Has(state.DatabaseVariable)):
+	case c.Cluster == "" && (d.Has(ClusterVariable) || d.Has(DatabaseVariable)):
 		grace = unknownGrace
-	case onlyCluster && stored.Succeed(last, info, facts).Origin.Brokers == last.Origin.Brokers:
+	case d.Names() == ClusterVariable && c.origin().Brokers == last.Origin.Brokers:
 		grace = replacedGrace
 	}
 
-	return g.closeLocked(d, led, grace)
+	why := g.explain(d, led)
+	if c.MayGuardDisk(last, d) {
+		why.GuardsFor = &last.Settings
+	}
+	return g.closeLocked(why, grace)
 }
 
 func (g *SettingsGate) openLocked() {
 	g.waiting.Store(nil)
-	if g.logged != "" {
-		g.logged = ""
+	if g.logged != "" && logonce.Forget(g.Log, g.logged) {
 		g.Log.Info("the settings no longer keep this relay from publishing")
 	}
+	g.logged = ""
 }
 
-func (g *SettingsGate) closeLocked(d state.Differences, led bool, grace time.Duration) error {
+// closeLocked logs a reason once for all shards or tenants that share it.
+func (g *SettingsGate) closeLocked(why *WaitError, grace time.Duration) error {
 	if g.Waiting() == nil {
 		g.since = time.Now()
 	}
 
-	// Unlike the command, the variable would let a stray relay or a second service replace a running leader.
-	advice := acceptCommand(g.Outbox)
-	if !led && !d.Has(state.ServiceVariable) {
-		advice += ", or start the relay once with RELAY_ACCEPT=" + d.Names()
-	}
-
-	why := Explain(g.Outbox, d, advice)
-	why.Led = led
 	why.Quiet = time.Since(g.since) < grace
 	g.waiting.Store(why)
 
-	if !why.Quiet && g.logged != why.Reason {
-		g.logged = why.Reason
-		g.Log.Error("not publishing: this relay waits as a standby until its settings are corrected or accepted", "reason", why.Reason, "remedy", why.Remedy)
+	reason := why.Differences.String()
+	if why.Quiet || g.logged == reason {
+		return why
+	}
+
+	logonce.Forget(g.Log, g.logged)
+	g.logged = reason
+	if logonce.First(g.Log, reason) {
+		g.Log.Error("not publishing: this relay waits as a standby until its settings are corrected or accepted", "reason", reason, "remedy", why.Remedy)
+		g.Log.Error(why.Alternative(), "command", why.Command)
 	}
 	return why
 }
@@ -240,18 +262,18 @@ func (g *SettingsGate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info
 	g.Memory.mu.Lock()
 	defer g.Memory.mu.Unlock()
 	g.partitioner = d
-	return g.closeLocked(d, false, 0)
+	return g.closeLocked(g.explain(d, false), 0)
 }
 
 // succeed returns what the admitted session stores in place of stored, and warns of the values that it changes.
-func (g *SettingsGate) succeed(stored state.Settings, info table.Info) state.Settings {
-	t := state.For(g.Outbox)
-	if d := t.Compare(stored, info, ""); len(d) > 0 {
+func (g *SettingsGate) succeed(stored state.Settings) state.Settings {
+	if d := g.candidate.compare(stored.Current); len(d) > 0 {
 		logonce.Warn(g.Log, "succeeds "+d.String(), "this relay has other settings than the last leader", "differences", d.String(),
-			"remedy", "if that is unintended, restore the previous values, and then run "+g.Outbox.Command("replay --since <the time of this line>"))
+			"remedy", "if that is unintended, roll back, and if events have reached the wrong topics or have the wrong form, run "+
+				g.Outbox.Command("replay --since <the time of this line>"))
 	}
 
 	last := g.admitted
 	last.Settings = stored // those of a copied table have been reset since
-	return t.Succeed(last, info, g.facts)
+	return g.candidate.Succeed(last)
 }

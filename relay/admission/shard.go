@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"reflect"
 	"sync/atomic"
 	"time"
 
@@ -81,7 +83,7 @@ func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.In
 			ShardedByAggregateID: info.ShardedByAggregateID && !g.Outbox.IgnoresPartitionKey,
 		}
 
-		g.unstored = stored == (state.Settings{})
+		g.unstored = stored.IsZero()
 		if g.unstored {
 			return a, nil
 		}
@@ -93,13 +95,14 @@ func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.In
 // statement, the session continues, unless RELAY_AFTER_PUBLISH has changed from or to keep, or an outdated Selection would remain.
 func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.Info, stored state.Settings, a delivery.Admission) error {
 	own := StoredSettings(g.ExactlyOnce, g.Outbox)
-	current := g.settings.succeed(stored, info)
+	current := g.settings.succeed(stored)
 	current.Delivery = own.Delivery
 	current.AfterPublish = own.AfterPublish
+	current.Guard = state.DiskGuard{Mode: g.Mode, MaxRetainedWAL: int64(g.Slots.MaxRetainedWAL)}
 	current = current.Succeeding(stored, a.LeavingKeep, time.Now().UTC())
 
 	// A session refuses other id columns only later. If it had stored their variables, the previous settings would then wait.
-	if stored.Origin != (state.Origin{}) && current.Origin.Variables != stored.Origin.Variables {
+	if !stored.IsZero() && !maps.Equal(current.Current.Variables, stored.Current.Variables) {
 		if err := g.Relay.VerifyDeadLetters(ctx, conn, info); err != nil {
 			return err
 		}
@@ -107,7 +110,7 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 
 	var err error
 	switch {
-	case current == stored:
+	case reflect.DeepEqual(current, stored):
 	case current.Matches(stored) && current.Marking == stored.Marking:
 		err = state.For(g.Outbox).AmendSettings(ctx, conn, info, current)
 	default:
@@ -123,15 +126,13 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 	switch {
 	case postgres.IsPermissionDenied(err): // the session reports missing privileges
 		return nil
-	case !postgres.IsRefused(conn, err), stored.Keeps() != current.Keeps() && stored != state.Settings{}, current.Marking != stored.Marking,
+	case !postgres.IsRefused(conn, err), stored.Keeps() != current.Keeps() && !stored.IsZero(), current.Marking != stored.Marking,
 		stored.Pending != "" && !current.Selection.Equal(stored.Selection):
 		return err
 	}
 
-	current.Routing = stored.Routing
-	current.Origin = stored.Origin
-	current.Changes = stored.Changes
-	if current == stored { // the next session tries again
+	current.Leaders = stored.Leaders
+	if reflect.DeepEqual(current, stored) { // the next session tries again
 		return nil
 	}
 

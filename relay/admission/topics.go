@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/outbox"
-	"walrelay/outbox/identity"
 	"walrelay/postgres"
 	"walrelay/postgres/table"
 	"walrelay/sink/keysample"
@@ -69,6 +68,6 @@ func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Inf
 		Reason: fmt.Sprintf("another publisher has marked rows of table %s, but Kafka lacks their default topics (%s), so consumers may not get the relay's events",
 			o.Outbox.Table, strings.Join(missing, ", ")),
 		Remedy: fmt.Sprintf("set ROUTER_TOPIC to the topics that the consumers read; or, to use the default topics, set ROUTER_TOPIC=%s",
-			identity.DefaultTopic(identity.Format(o.Outbox.Routing.Format))),
+			o.Outbox.Choices.Value("ROUTER_TOPIC")),
 	}
 }

@@ -115,7 +115,7 @@ func (c *change) checkSettings(old oldShards) error {
 	for _, s := range old {
 		switch {
 		case s.state.Phase == state.Unknown: // nothing is published
-		case s.settings == state.Settings{}:
+		case s.settings.IsZero():
 			return refuse("no relay has stored its RELAY_DELIVERY and RELAY_AFTER_PUBLISH",
 				fmt.Sprintf("run a relay of this release with RELAY_SHARDS=%d first", c.sharding.Count))
 		case !s.settings.Matches(c.options.Settings):

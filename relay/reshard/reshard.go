@@ -244,9 +244,9 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 			settings.Selection = state.Selection{}
 		}
 		settings.Naming = cmp.Or(settings.Naming, s.settings.Naming)
-		settings.Routing = cmp.Or(settings.Routing, s.settings.Routing)
-		settings.Origin = cmp.Or(settings.Origin, s.settings.Origin)
-		settings.Changes = settings.Changes.Latest(s.settings.Changes)
+		if settings.Current.Variables == nil || s.settings.Changes.Topics.After(settings.Changes.Topics) {
+			settings.Leaders = s.settings.Leaders
+		}
 		settings.Marking = settings.Latest(s.settings.Marking)
 	}
 

@@ -86,7 +86,7 @@ func (s Config) Validate() []error {
 func (s Config) CheckFormat(format string) error {
 	if s.URL != "" && format == "cloudevents-json" {
 		return errors.New("ROUTER_SCHEMA_REGISTRY_URL cannot be combined with ROUTER_FORMAT=cloudevents-json, " +
-			"whose values must be plain JSON: set ROUTER_FORMAT=cloudevents, or unset the registry")
+			"whose values must be plain JSON: set ROUTER_FORMAT=cloudevents, or unset the registry and run walrelay accept")
 	}
 	return nil
 }
@@ -149,6 +149,16 @@ func (s Config) addresses() ([]*url.URL, error) {
 	}
 
 	return all, nil
+}
+
+// PublicURL returns URL without the credentials and parameters.
+func (s Config) PublicURL() string {
+	all, _ := s.addresses() // Validate reports the error
+	var public []string
+	for _, u := range all {
+		public = append(public, u.Scheme+"://"+u.Host+strings.TrimRight(u.Path, "/"))
+	}
+	return strings.Join(public, ",")
 }
 
 // unescape decodes percent-encoding. Text that is not validly encoded is taken literally.

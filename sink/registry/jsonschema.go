@@ -18,7 +18,7 @@ const maxSchemaDocuments = 256
 // compile builds the validator of a schema. An error that retrying cannot fix wraps ErrNoSchema.
 func (r *Client) compile(ctx context.Context, subject string, root sr.SubjectSchema) (*jsonschema.Schema, error) {
 	unusable := func(err error) error {
-		return fmt.Errorf("%w: subject %s cannot be used for validation: %v: correct the schema, or unset ROUTER_SCHEMA_CHECK", ErrNoSchema, subject, err)
+		return fmt.Errorf("%w: subject %s cannot be used for validation: %v: correct the schema, or set ROUTER_SCHEMA_CHECK=false", ErrNoSchema, subject, err)
 	}
 	compiler := jsonschema.NewCompiler()
 	compiler.DefaultDraft(jsonschema.Draft7)         // what registries assume without $schema

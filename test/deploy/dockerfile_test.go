@@ -61,6 +61,10 @@ func TestDockerfile(t *testing.T) {
 		t.Errorf("the image does not report the version that it was built with: %s", version.Log())
 	}
 
+	if version := run(t, nil, "walrelay", "version"); version.Code(t) != 0 { // as kubectl exec runs it
+		t.Errorf("the image's PATH lacks the program: %s", version.Log())
+	}
+
 	t.Run("relays", func(t *testing.T) {
 		f := fixture.New(t)
 		relay := run(t, append(f.Environ(), "HTTP_ADDR=127.0.0.1:0"), slices.Concat(entry, cmd)...).Ready(t)

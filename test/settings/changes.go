@@ -21,7 +21,7 @@ type Stored struct {
 
 const (
 	routes  = "the topic and key of each dead letter"
-	routing = "the routing in walrelay_state, of which a new value only causes a warning"
+	routing = "the variables in walrelay_state, of which a new value only causes a warning"
 )
 
 // AllStored returns the stored settings. docs/reference/configuration.md lists them for users.

@@ -10,7 +10,7 @@ import (
 	"walrelay/postgres/state"
 )
 
-// unstored lists the settings whose values only a running process knows, besides those with a Reason.
+// unstored lists the settings on whose values nothing stored depends, besides those with a Reason.
 const unstored = `
 	RELAY_POISON_SCOPE OUTBOX_RETENTION RELAY_SWEEP_INTERVAL RELAY_MEMORY_LIMIT RELAY_SHUTDOWN_TIMEOUT
 	OUTBOX_COLUMN_PAYLOAD OUTBOX_COLUMN_HEADERS OUTBOX_COLUMN_CREATED_AT OUTBOX_COLUMN_ATTEMPTS OUTBOX_COLUMN_ERROR
@@ -30,7 +30,7 @@ func isStored(name string) bool {
 
 func TestEverySettingIsStoredOrNot(t *testing.T) {
 	for _, s := range table {
-		excused := s.Reason != "" && s.Name != state.ClusterVariable // the addresses are not stored, but their cluster's id is
+		excused := s.Reason != "" && s.Name != "KAFKA_BROKERS" // the addresses are not stored, but their cluster's id is
 		if isStored(s.Name) == (excused || slices.Contains(strings.Fields(unstored), s.Name)) {
 			t.Errorf("list %s either in AllStored, with the outcome of a change, or in unstored", s.Name)
 		}
@@ -41,9 +41,8 @@ func TestEverySettingIsStoredOrNot(t *testing.T) {
 }
 
 func TestSettingsInTheStateTableAreListed(t *testing.T) {
-	routing, _ := reflect.TypeFor[state.Settings]().FieldByName("Routing")
-	for _, field := range append(reflect.VisibleFields(reflect.TypeFor[state.Settings]()), reflect.VisibleFields(routing.Type)...) {
-		if field.Anonymous || field.Name == routing.Name || field.Name == "Origin" || field.Name == "Changes" { // TestGate covers the last two
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[state.Settings]()) {
+		if _, forGate := reflect.TypeFor[state.Leaders]().FieldByName(field.Name); field.Anonymous || forGate { // TestStories covers those
 			continue
 		}
 
@@ -55,10 +54,6 @@ func TestSettingsInTheStateTableAreListed(t *testing.T) {
 			key = "after_publish"
 		case "mark_column":
 			key = "published_at"
-		case "cluster":
-			key = "brokers"
-		case "registry":
-			key = "registry_url"
 		}
 
 		suffix := "_" + strings.ToUpper(key)

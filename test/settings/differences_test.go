@@ -1,78 +1,54 @@
 package settings
 
 import (
-	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"walrelay/config"
-	"walrelay/decoder"
-	"walrelay/postgres/setup"
 	"walrelay/postgres/state"
-	store "walrelay/postgres/table"
 )
 
-var describedTable = store.Info{HasPublishedAt: true, Columns: []decoder.Column{{Name: "aggregate_id"}, {Name: "buyer"}}}
-
-// routedOutbox returns the outbox for NAME=value pairs, and the host in KAFKA_BROKERS, which stands for the cluster's id.
-func routedOutbox(t *testing.T, pairs string) (o *store.Outbox, cluster string) {
-	t.Helper()
-	cfg, _, err := config.Load(append([]string{"DATABASE_URL=postgres://db/shop", "KAFKA_BROKERS=blue:1"}, strings.Fields(pairs)...))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	o, _, err = setup.Routed(cfg.Setup())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return o, strings.TrimSuffix(cfg.Kafka.Brokers[0], ":1")
-}
-
 func TestDifferences(t *testing.T) {
-	const debezium = "ROUTER_FORMAT=debezium "
 	var all string
 	for _, c := range []struct{ leader, own, want string }{
-		{"", "KAFKA_BROKERS=green:1", "the cluster id of KAFKA_BROKERS is green instead of blue"},
+		{"", green, "the cluster id of KAFKA_BROKERS is green instead of blue"},
 		{"ROUTER_SERVICE=orders", "", "ROUTER_SERVICE is shop instead of orders"},
 		{"ROUTER_TOPIC=events", "", "ROUTER_TOPIC is {service}.{aggregate}.{event} instead of events"},
 		{"ROUTER_TOPIC_MAP=order=orders", "", "ROUTER_TOPIC_MAP is unset instead of order=orders"},
 		{"", "ROUTER_TOPIC_REGEX=(.*)", "ROUTER_TOPIC_REGEX is '(.*)' instead of unset"},
-		{debezium + "ROUTER_TOPIC_RENAME=a=>b", debezium, "ROUTER_TOPIC_RENAME is unset instead of 'a=>b'"},
+		{debeziumFormat + " ROUTER_TOPIC_RENAME=a=>b", debeziumFormat, "ROUTER_TOPIC_RENAME is unset instead of 'a=>b'"},
 		{"OUTBOX_COLUMN_AGGREGATE_ID=buyer", "", "OUTBOX_COLUMN_AGGREGATE_ID is aggregate_id instead of buyer"},
 		{"OUTBOX_COLUMN_PARTITION_KEY=buyer", "", "OUTBOX_COLUMN_PARTITION_KEY is partition_key instead of buyer"},
-		{debezium + "ROUTER_KEY_CONVERTER=json", debezium, "ROUTER_KEY_CONVERTER is string instead of json"},
-		{"ROUTER_FORMAT=cloudevents KAFKA_PARTITIONER=crc32", "", "ROUTER_FORMAT is native instead of cloudevents; KAFKA_PARTITIONER is murmur2 instead of crc32"},
-		{"ROUTER_SCHEMA_REGISTRY_URL=https://user:secret@registry", "", "ROUTER_SCHEMA_REGISTRY_URL is unset instead of set"},
-		{"OUTBOX_PENDING=status=NEW", `OUTBOX_PENDING=status="NEW"`, ""},
+		{"", "OUTBOX_COLUMN_PAYLOAD=buyer", "OUTBOX_COLUMN_PAYLOAD is buyer instead of payload"},
+		{debeziumFormat + " ROUTER_KEY_CONVERTER=json", debeziumFormat, "ROUTER_KEY_CONVERTER is string instead of json"},
+		{debeziumFormat, debeziumFormat + " ROUTER_VALUE_CONVERTER=json", "ROUTER_VALUE_CONVERTER is json instead of string"},
+		{"ROUTER_FORMAT=cloudevents KAFKA_PARTITIONER=crc32", "",
+			"KAFKA_PARTITIONER is murmur2 instead of crc32; ROUTER_FORMAT is native instead of cloudevents"},
+		{debeziumFormat, "ROUTER_FORMAT=native", "ROUTER_FORMAT is native instead of debezium"},
+		{"ROUTER_HEADERS=id,token=secret", "ROUTER_HEADERS=kind={buyer}", "ROUTER_HEADERS is kind={buyer} instead of 'id,token=***'"},
+		{"ROUTER_SCHEMA_REGISTRY_URL=https://user:se/cret@a/?key=secret", "ROUTER_SCHEMA_REGISTRY_URL=http://b",
+			"ROUTER_SCHEMA_REGISTRY_URL is http://b instead of https://a"},
 		{"OUTBOX_PENDING=status=NEW", "OUTBOX_PENDING=status=OPEN", "OUTBOX_PENDING is status=OPEN instead of status=NEW"},
 		{"OUTBOX_COLUMN_PUBLISHED_AT=sent_at", "", "OUTBOX_COLUMN_PUBLISHED_AT is published_at instead of sent_at"},
+		{"", "RELAY_DELIVERY=exactly-once", "RELAY_DELIVERY is exactly-once instead of at-least-once"},
 
 		// The effective values are equal.
+		{"OUTBOX_PENDING=status=NEW", `OUTBOX_PENDING=status="NEW"`, ""},
 		{"", "ROUTER_SERVICE=shop ROUTER_TOPIC={service}.{aggregate}.{event} KAFKA_PARTITIONER=murmur2 OUTBOX_PENDING=published_at", ""},
 		{"", "ROUTER_TOPIC=shop.{aggregate}.{event}", ""},
 		{"", "OUTBOX_COLUMN_PARTITION_KEY=-", ""},
-		{"ROUTER_TOPIC=events ROUTER_SERVICE=a", "ROUTER_TOPIC=events ROUTER_SERVICE=b", ""},
 		{"ROUTER_TOPIC_MAP=a=x,b=y", "ROUTER_TOPIC_MAP=b=y,a=x,", ""},
-		{debezium, debezium + "ROUTER_KEY_CONVERTER=string ROUTER_TOPIC=outbox.event.{aggregate_type} OUTBOX_COLUMN_PARTITION_KEY=buyer", ""},
-		{"ROUTER_SCHEMA_REGISTRY_URL=http://a", "ROUTER_SCHEMA_REGISTRY_URL=http://b", ""},
+		{debeziumFormat, debeziumFormat + " ROUTER_KEY_CONVERTER=string ROUTER_TOPIC=outbox.event.{aggregate_type} OUTBOX_COLUMN_PARTITION_KEY=buyer", ""},
+		{"ROUTER_SCHEMA_REGISTRY_URL=http://u:old@a", "ROUTER_SCHEMA_REGISTRY_URL=http://u:new@a", ""},
 	} {
-		leader, leaderCluster := routedOutbox(t, c.leader)
-		last := state.Settings{Naming: state.Naming{}.NextNaming(leader), Selection: state.SelectionOf(leader, describedTable), Routing: leader.Routing}
-		last.Routing.Cluster = leaderCluster
-		if text, _ := json.Marshal(last); strings.Contains(string(text), "secret") || strings.Contains(string(text), "://") {
-			t.Errorf("%s stores %s", c.leader, text)
-		}
-
-		own, cluster := routedOutbox(t, c.own)
-		if got := state.For(own).Compare(last, describedTable, cluster).String(); got != c.want {
+		own := newCandidate(t, c.own)
+		if got := own.Compare(play(t, "deploy a "+c.leader).stored.Settings).String(); got != c.want {
 			t.Errorf("%q after %q: got %q, want %q", c.own, c.leader, got, c.want)
 		}
-		if got := state.For(own).Compare(state.Settings{}, describedTable, cluster); len(got) > 0 {
+		if got := own.Compare(state.Settings{}); len(got) > 0 {
 			t.Errorf("%q differs from settings that are not stored: %s", c.own, got)
-		}
-		if got := state.For(leader).Compare(last, describedTable, ""); len(got) > 0 {
-			t.Errorf("%q differs from itself while its cluster is unknown: %s", c.leader, got)
 		}
 		all += c.want
 	}
@@ -80,6 +56,120 @@ func TestDifferences(t *testing.T) {
 	for _, s := range AllStored() {
 		if strings.Contains(s.In, routing) && !strings.Contains(all, s.Name+" is ") {
 			t.Errorf("no case shows that a change of %s is reported", s.Name)
+		}
+	}
+}
+
+func TestUpgradeReportsNoDifference(t *testing.T) {
+	for _, release := range []string{"7abde496", "6a666abb"} {
+		for _, settings := range []string{"", everything, perTenant, keep, "ROUTER_SCHEMA_REGISTRY_URL=http://r"} {
+			own := newCandidate(t, settings)
+			last := play(t, "deploy a "+settings, "stored-by "+release).read(&own)
+			if d := own.Compare(last.Settings); len(d) > 0 {
+				t.Errorf("%q after %s: %s", settings, release, d)
+			}
+		}
+	}
+}
+
+// The value of one tenant, copied to the settings of all, would send every tenant's events to that one.
+func TestTenantsSeeTypedValues(t *testing.T) {
+	const typed = "deploy a " + tenants + " tenant=org_a ROUTER_TOPIC={schema}.{aggregate}"
+	const lost = "deploy b " + tenants + " tenant=org_a"
+	for want, w := range map[string]*world{
+		"ROUTER_TOPIC is unset instead of {schema}.{aggregate}":    play(t, typed, lost),
+		"ROUTER_TOPIC is unset instead of the last leader's value": play(t, typed, "stored-by 7abde496", lost),
+	} {
+		if got := w.newest().waitsFor.String(); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestCloneIsNotAdvisedToUseTheOriginalsValues(t *testing.T) {
+	for steps, want := range map[string]string{
+		"deploy a ROUTER_HEADERS=id; dump; start b " + elsewhere: "give a copy its own KAFKA_BROKERS or topics",
+		"deploy a; snapshot; start b ROUTER_SERVICE=staging":     "use the last leader's ROUTER_SERVICE only if this relay belongs to the same service",
+	} {
+		if got := play(t, strings.Split(steps, "; ")...).newest().waitsFor.Correction(); !strings.HasPrefix(got, want) {
+			t.Errorf("%s: the advice is %q", steps, got)
+		}
+	}
+}
+
+func TestWaitingRelayGuardsTheDisk(t *testing.T) {
+	for steps, want := range map[string]bool{
+		"deploy a ROUTER_TOPIC=x; deploy b":                                 true,
+		"deploy a ROUTER_TOPIC=x; deploy b cluster=-":                       true,
+		"deploy a ROUTER_TOPIC=x; stored-by 7abde496; deploy b":             false,
+		"deploy a; deploy b " + green:                                       false,
+		"deploy a; deploy b " + green + " cluster=-":                        false,
+		"deploy a; deploy b ROUTER_SERVICE=billing":                         false,
+		"deploy a OUTBOX_PENDING=status=NEW; deploy b":                      false,
+		"deploy a ROUTER_TOPIC=x; deploy b OUTBOX_COLUMN_PAYLOAD=buyer":     false,
+		"deploy a ROUTER_TOPIC=x; deploy b OUTBOX_TABLE=public.other_table": false,
+	} {
+		w := play(t, strings.Split(steps, "; ")...)
+		p := w.newest()
+		if got := p.MayGuardDisk(w.read(&p.Candidate), p.waitsFor); got != want || len(p.waitsFor) == 0 {
+			t.Errorf("%s: got %t while it waits for %q", steps, got, p.waitsFor)
+		}
+	}
+}
+
+// Each step takes a minute, and the result is in minutes.
+func TestPeriodsWithOtherTopics(t *testing.T) {
+	const x, y = "deploy a ROUTER_TOPIC=x", "deploy a ROUTER_TOPIC=y"
+	for _, c := range []struct {
+		steps []string
+		want  string
+	}{
+		{[]string{x, x + " ROUTER_HEADERS=id"}, ""},
+		{[]string{y, x}, "[-2]"},
+		{[]string{x, y}, "[2-]"},
+		{[]string{x, y, x}, "[2-3]"},
+		{[]string{x + " ROUTER_FORMAT=cloudevents", x + " ROUTER_FORMAT=native", "wait 400 days", x + " ROUTER_HEADERS=id"}, "[-2]"},
+		{[]string{y, x, "stored-by 7abde496"}, "[-2]"},
+		{[]string{y, x, "stored-by 7abde496", x, x}, "[-2]"},
+
+		// The old leader can publish until the new one starts.
+		{[]string{y + " ROUTER_HEADERS=id", "stop a", "accept ROUTER_TOPIC=x", "restart"}, "[-4]"},
+		{[]string{y + " ROUTER_HEADERS=id", "stop a", "accept ROUTER_TOPIC=x", x, x}, "[-4]"},
+	} {
+		start := play(t).stored.Now
+		minute := func(at time.Time) string {
+			if at.IsZero() {
+				return ""
+			}
+			return fmt.Sprint(at.Sub(start).Minutes())
+		}
+
+		audit := newCandidate(t, "ROUTER_TOPIC=x")
+		var got string
+		for _, s := range state.For(audit.Outbox).OtherTopics([]state.Record{play(t, c.steps...).read(&audit)}) {
+			got += "[" + minute(s.From) + "-" + minute(s.Until) + "]"
+		}
+		if got != c.want {
+			t.Errorf("%q: got %s, want %s", c.steps, got, c.want)
+		}
+	}
+}
+
+func TestHistoryIsLimited(t *testing.T) {
+	var steps []string
+	for i := range 60 {
+		steps = append(steps, fmt.Sprint("deploy a ROUTER_TOPIC=t", i))
+	}
+	if earlier := play(t, steps...).stored.Earlier; len(earlier) != 50 || earlier[49].Value("ROUTER_TOPIC") != "t58" {
+		t.Errorf("the history is %v", earlier)
+	}
+}
+
+func TestAcceptTakesOnlyNames(t *testing.T) {
+	for _, value := range []string{"true", "*", "ROUTER_TOPICS", "KAFKA_LINGER", "DATABASE_URL=postgres://u:hunter2@db"} {
+		_, _, err := config.Load([]string{"DATABASE_URL=postgres://db/shop", "KAFKA_BROKERS=blue:1", "RELAY_ACCEPT=" + value})
+		if err == nil || !strings.HasPrefix(err.Error(), "RELAY_ACCEPT: ") || strings.Contains(strings.ToLower(err.Error()), "hunter2") {
+			t.Errorf("RELAY_ACCEPT=%s: got %v", value, err)
 		}
 	}
 }

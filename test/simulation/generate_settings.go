@@ -169,7 +169,7 @@ func (g *generator) backlog(p Plan) []Step {
 
 // guardedVariables is a value of RELAY_ACCEPT with which no relay waits after a Reconfigure.
 var guardedVariables = func() string {
-	names := []string{"ROUTER_SERVICE"}
+	var names []string
 	for _, s := range settings.All() {
 		if relay.IsGuarded(s.Name) {
 			names = append(names, s.Name)

@@ -14,7 +14,7 @@ import (
 
 var clusterDiffers = regexp.MustCompile(`(?m)^walrelay_cluster_differs\{.*\} 1$`)
 
-// A relay of another environment gets none of the tables, and reports the difference.
+// A relay of another environment gets none of the tables, and reports the difference once.
 func TestPooledTablesAreNotHandedToAnotherCluster(t *testing.T) {
 	t.Parallel()
 	staging, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.ClusterID("staging"))
@@ -29,7 +29,7 @@ func TestPooledTablesAreNotHandedToAnotherCluster(t *testing.T) {
 
 	stray := fixture.Command(t, slices.Concat(ts.env, []string{"KAFKA_BROKERS=" + staging.ListenAddrs()[0]}), "run")
 	fixture.Await(t, "the stray relay waits for every table", func() bool {
-		return strings.Count(stray.Log(), "this relay waits") == 16 && len(clusterDiffers.FindAllString(stray.Metrics(t), -1)) == 16
+		return strings.Count(stray.Log(), "this relay waits") == 1 && len(clusterDiffers.FindAllString(stray.Metrics(t), -1)) == 16
 	})
 	logcheck.Absent(t, production.Log(), "handing over")
 }

@@ -79,12 +79,12 @@ func TestLostVariableWaitsForAccept(t *testing.T) {
 
 			in.set("ROUTER_TOPIC_ALLOW=")
 			next := in.Binary(t)
-			in.awaitLog(next, waits, "ROUTER_TOPIC_ALLOW is unset instead of set")
+			in.awaitLog(next, waits, in.expand("ROUTER_TOPIC_ALLOW is unset instead of '{svc}.*'"))
 			fixture.Contains(t, in.command(2, "accept"), "ROUTER_TOPIC_ALLOW is unset", "--yes")
 			fixture.Contains(t, in.command(0, "accept", "--yes"), "accepted for 1 table")
 
 			// The old leader steps down, or it would store the variable again.
-			in.awaitLog(old, waits, "ROUTER_TOPIC_ALLOW is set instead of unset")
+			in.awaitLog(old, waits, in.expand("ROUTER_TOPIC_ALLOW is '{svc}.*' instead of unset"))
 			next.Ready(t)
 			old.Stop(t)
 			in.write()
@@ -107,7 +107,7 @@ func TestSupersededLeaderWaitsWithoutTheLock(t *testing.T) {
 
 			in.set("ROUTER_TOPIC_ALLOW=")
 			in.command(0, "accept", "--yes")
-			in.awaitLog(old, "another relay holds the lock", waits, "ROUTER_TOPIC_ALLOW is set instead of unset")
+			in.awaitLog(old, "another relay holds the lock", waits, in.expand("ROUTER_TOPIC_ALLOW is '{svc}.*' instead of unset"))
 		})
 	}
 }
@@ -236,7 +236,7 @@ func TestAnotherClusterCannotSeizeTheTable(t *testing.T) {
 
 func TestUpgradeAndRollbackNeedNoCommand(t *testing.T) {
 	t.Parallel()
-	in := install(t, "ROUTER_TOPIC={service}.events ROUTER_TOPIC_ALLOW={svc}.*")
+	in := install(t, exactlyOnce+" KAFKA_TOPIC_CONFIG=retention.ms=-1 ROUTER_TOPIC={service}.events ROUTER_TOPIC_ALLOW={svc}.*")
 	release := fixture.Release(t, fixture.LatestRelease)
 	startRelease := func() *fixture.Binary { return fixture.Program(t, release, in.RelayEnviron(t), "run") }
 	current := startRelease()
@@ -255,12 +255,13 @@ func TestUpgradeAndRollbackNeedNoCommand(t *testing.T) {
 
 	in.write()
 	in.await("0", pendingCount)
-	restore := in.set("ROUTER_HEADERS=id RELAY_ACCEPT=ROUTER_TOPIC_MAP")
+	restore := in.set("ROUTER_HEADERS=id")
 	replaceWith(in.Binary(t))
 	restore()
 	replaceWith(startRelease())
 	replaceWith(in.Binary(t)) // the release has led without ROUTER_HEADERS
 	current.Stop(t)
+	logcheck.Absent(t, current.Log(), otherSettings)
 	in.expectEachOnce()
 }
 

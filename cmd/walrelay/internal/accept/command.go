@@ -17,7 +17,6 @@ import (
 	"walrelay/cmd/walrelay/internal/fleet"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
-	"walrelay/postgres/state"
 	"walrelay/relay"
 	"walrelay/relay/admission"
 	"walrelay/runner/supervisor"
@@ -37,35 +36,13 @@ func Command() *cobra.Command {
 		Annotations: cli.ActsOn(cli.AllPipelines),
 		Long: `A relay waits if its settings would send events elsewhere: another Kafka cluster or ROUTER_SERVICE, a lost
 variable, or a copy of the database. If that is intended, run this command with the settings of that relay.
+To remove a variable on purpose, run it without that variable, before or after the deployment.
 
 It shows the differences, asks, and stores the settings for all shards and the selected pipelines. The relay
-continues within seconds, and relays with the previous settings wait instead. It refuses another cluster or
-service while a leader with the stored settings runs. Without a difference, it does nothing.
+continues within seconds, and running relays with the previous settings wait instead. It refuses another
+cluster or service while a leader with the stored settings runs. Without a difference, it does nothing.
 
-A relay waits in these cases:
-
-  - KAFKA_BROKERS: the brokers have another cluster id, or have other host names and have not answered
-    yet. It does not wait if the cluster was replaced behind the same host name, and no leader kept
-    using the old one.
-  - ROUTER_SERVICE: it differs and changes the topics, or it was lost. While it is unset, another
-    database name always waits.
-  - DATABASE_URL: the database is a copy with the same cluster and topics. It counts as a copy if both
-    the server and the host or database name are new, so a failover behind a known host does not.
-  - A lost variable: it had a value other than its default, and is now unset. This covers
-    OUTBOX_PENDING, KAFKA_PARTITIONER, and the ROUTER_* and OUTBOX_COLUMN_* variables that shape
-    records. Setting it to any value, including its default, ends the wait. A relay that leaves
-    RELAY_AFTER_PUBLISH=keep does not wait if it would mark the column that migrate mark has added.
-  - KAFKA_PARTITIONER: at the first start it is unset, and exactly one other partitioner fits the
-    latest records of a topic. That needs the Read ACL, several keys, and a topic that the newest
-    rows or the settings name.
-
-A copy with its own cluster or topics waits only for another database name or a lost OUTBOX_PENDING.
-A topic that one of its newest rows names is not its own, so exclude it with ROUTER_TOPIC_ALLOW.
-
-Ports are ignored, so the relay cannot always tell environments with equal host names apart. Nor can it
-tell a stray relay with its own ROUTER_TOPIC from a deliberate change. A new process with another database
-host takes the original for a copy if PostgreSQL has restarted since the last leader ran. If that leader
-was release 6a666abb and has stopped, brokers that do not answer count as its cluster.`,
+docs/operate/changing-settings.md has the rules, and what they cannot detect.`,
 		Example: `  walrelay accept
   kubectl exec -it WAITING-POD -- walrelay accept`,
 		Args: cli.NoArgs,
@@ -91,8 +68,8 @@ func run(cmd *cobra.Command, yes bool) error {
 	}
 
 	var changed []target
-	review := func(t target) (state.Differences, error) { return t.Review(ctx) }
-	fleet.Each(ctx, targets, review, func(t target, d state.Differences, err error) {
+	review := func(t target) (admission.Differences, error) { return t.Review(ctx) }
+	fleet.Each(ctx, targets, review, func(t target, d admission.Differences, err error) {
 		if err != nil {
 			problems = append(problems, t.pipeline.Wrap(err))
 			return
@@ -104,7 +81,7 @@ func run(cmd *cobra.Command, yes bool) error {
 		changed = append(changed, t)
 		fmt.Fprintf(out, "table %s of database %s:\n", t.Outbox.Table, t.Outbox.DatabaseName())
 		for _, one := range d {
-			fmt.Fprintln(out, "  "+printer.Escape(state.Differences{one}.String()))
+			fmt.Fprintln(out, "  "+printer.Escape(admission.Differences{one}.String()))
 		}
 	})
 

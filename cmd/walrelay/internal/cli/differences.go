@@ -20,6 +20,7 @@ import (
 	"walrelay/postgres/setup"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/relay/admission"
 	"walrelay/sink"
 	"walrelay/sink/clusterid"
 	"walrelay/sink/kafkameta"
@@ -30,6 +31,12 @@ const adviceTimeout = 3 * time.Second
 
 // TopicVariables only choose a row's topic.
 var TopicVariables = []string{"ROUTER_TOPIC", "ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME"}
+
+// recordVariables decide, with TopicVariables and the service, which rows a command reads and where it expects their records.
+var recordVariables = []string{
+	"KAFKA_BROKERS", "KAFKA_PARTITIONER", "OUTBOX_PENDING", "OUTBOX_COLUMN_PUBLISHED_AT", "OUTBOX_COLUMN_AGGREGATE_ID", "OUTBOX_COLUMN_PARTITION_KEY",
+	"ROUTER_FORMAT", "ROUTER_KEY_CONVERTER", "ROUTER_SCHEMA_REGISTRY_URL",
+}
 
 // WarnOfOtherSettings compares a command's settings with those of the last leader, and returns the warning that it has
 // written, or "". It ignores a variable that the command does not need, unless the operator has set it.
@@ -57,9 +64,14 @@ func WarnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Confi
 		cluster = clusterid.Of(FetchMetadata(ctx, cfg.Kafka))
 	}
 
+	isUnneeded := func(name string) bool { return slices.Contains(unneeded, name) && os.Getenv(name) == "" }
 	for _, last := range leaders {
-		differences := slices.DeleteFunc(state.For(outbox).Compare(last.Settings, info, cluster), func(d state.Difference) bool {
-			return slices.Contains(unneeded, d.Variable) && os.Getenv(d.Variable) == ""
+		differences := admission.Candidate{Outbox: outbox, Info: info, Cluster: cluster}.Compare(last.Settings)
+		differences = slices.DeleteFunc(differences, func(d admission.Difference) bool {
+			if d.Variable == admission.ServiceVariable {
+				return last.Naming.Service == "" || outbox.Service == "" || isUnneeded(d.Variable)
+			}
+			return isUnneeded(d.Variable) || (!slices.Contains(TopicVariables, d.Variable) && !slices.Contains(recordVariables, d.Variable))
 		})
 		if len(differences) > 0 {
 			warning := printer.Escape(fmt.Sprintf("this command has other settings than the last relay of table %s: %s. %s", outbox.Table, differences, advice))

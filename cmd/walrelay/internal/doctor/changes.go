@@ -46,28 +46,28 @@ func (d *database) checkService(ctx context.Context) {
 	holders, err := leader.ReadHolders(ctx, d.conn, d.server.TableOID)
 
 	chosen := slices.Contains(slices.Concat(d.outbox.Choices.Explicit, d.outbox.Choices.Accept), "KAFKA_PARTITIONER")
-	d.waitsForPartitioner = !chosen && len(all) > 0 && all[0].Settings == (state.Settings{})
+	d.waitsForPartitioner = !chosen && len(all) > 0 && all[0].IsZero()
 
-	var facts state.Facts
+	var candidate admission.Candidate
 	if len(all) > 0 {
-		facts, _ = t.ReadFacts(ctx, d.conn, all[0], d.server, found, "") // other checks report an unreadable table
+		candidate, _ = admission.ReadCandidate(ctx, d.conn, &d.outbox, d.server, found, all[0]) // other checks report an unreadable table
 	}
 
 	d.checkCluster = func(id string) {
-		var changed state.Differences
+		var changed admission.Differences
 		for i, last := range all {
 			mayBeRunning := err != nil || holders.Shards[shards[i]]
-			facts := facts
-			facts.Cluster = id
-			facts.Seen = t.Observe(last, d.server, facts, mayBeRunning && id != "")
+			c := candidate
+			c.Cluster = id
+			c.Observe(last, mayBeRunning && id != "")
 
-			if differences := t.Decide(last, d.server, facts); len(differences) > 0 {
-				why := admission.Explain(&d.outbox, differences, "walrelay accept with these settings")
-				d.fail(changesCheck, "the relay would wait, because "+why.Reason, do("%s", why.Remedy))
+			if differences := c.Decide(last); len(differences) > 0 {
+				d.fail(changesCheck, "the relay would wait, because "+differences.String(),
+					do("%s (docs/operate/changing-settings.md); if the change is intended, run this with these settings", differences.Correction()), shell("walrelay accept"))
 				return
 			}
 			if mayBeRunning && len(changed) == 0 {
-				changed = t.Compare(last.Settings, d.server, id)
+				changed = c.Compare(last.Settings)
 			}
 		}
 

@@ -143,7 +143,7 @@ func (d *database) checkTopicColumns() bool {
 	fix := []Step{set("ROUTER_TOPIC=%s", topic)}
 	if d.cfg.Router.TopicRegex != "" {
 		setting = "ROUTER_TOPIC_REGEX"
-		fix = append(fix, do("and unset ROUTER_TOPIC_REGEX"))
+		fix = append(fix, do("and unset ROUTER_TOPIC_REGEX; if a relay has run with it, then run walrelay accept"))
 	}
 
 	d.fail("topics", fmt.Sprintf(`no row can be published: %s needs the column of %s, which is "-"`, setting, unmapped),

@@ -1,0 +1,108 @@
+package state
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"walrelay/internal/rowstatus"
+	"walrelay/outbox/identity"
+	"walrelay/postgres/table"
+)
+
+// Releases up to 7abde496 store no table.Profile, but some of its values in other fields. This file converts between the two.
+
+// Unrecorded stands for the value of a variable of which such a release has stored only the name.
+const Unrecorded = "(unrecorded)"
+
+// isNew reports whether 7abde496 takes a name in Origin.Variables for lost even while it is set.
+func isNew(name string) bool {
+	return name == "OUTBOX_PUBLISHED" || name == "KAFKA_TOPIC_CONFIG" || name == "ROUTER_SERVICE" || strings.HasPrefix(name, "RELAY_")
+}
+
+func (r *Routing) byVariable() map[string]*string {
+	return map[string]*string{
+		"ROUTER_TOPIC": &r.Topic, "ROUTER_TOPIC_MAP": &r.TopicMap, "ROUTER_TOPIC_REGEX": &r.TopicRegex, "ROUTER_TOPIC_RENAME": &r.TopicRename,
+		"OUTBOX_COLUMN_AGGREGATE_ID": &r.AggregateID, "OUTBOX_COLUMN_PARTITION_KEY": &r.PartitionKey,
+		"ROUTER_KEY_CONVERTER": &r.KeyConverter, "ROUTER_FORMAT": &r.Format, "KAFKA_PARTITIONER": &r.Partitioner,
+	}
+}
+
+// Describe fills in the fields from which 7abde496 reads the settings of o, so that its gate works beside this release and after
+// a rollback. It will wait if it lacks one of the required variables.
+func (h *Leaders) Describe(o *table.Outbox, required []string) {
+	own := o.Choices
+	for name, field := range h.Routing.byVariable() {
+		*field = cmp.Or(own.Value(name), own.Defaults[name])
+	}
+	h.Routing.Registry = own.Variables["ROUTER_SCHEMA_REGISTRY_URL"] != ""
+
+	h.Origin.Service = own.Service
+	h.Origin.ServiceSet = slices.Contains(required, "ROUTER_SERVICE")
+	h.Origin.TopicColumns = o.Columns.Topic + " " + o.Columns.AggregateType + " " + o.Columns.EventType
+	h.Origin.Variables = strings.Join(slices.DeleteFunc(slices.Sorted(slices.Values(required)), isNew), ",")
+}
+
+// Convert derives the current profile from what an earlier release has stored. What that does not show is assumed to be as in own.
+func (s *Settings) Convert(own table.Choices) {
+	if n := len(s.Earlier); !s.Changes.Topics.IsZero() && (n == 0 || s.Changes.Topics.After(s.Earlier[n-1].Until)) {
+		s.Earlier = append(s.Earlier, Period{Profile: s.Current, Until: s.Changes.Topics, Final: true})
+	}
+
+	p := table.Profile{Variables: make(map[string]string), Service: cmp.Or(s.Origin.Service, s.Naming.Service, own.Service)}
+	for name := range own.Variables {
+		if s.Origin == (Origin{}) || isNew(name) {
+			p.Variables[name] = own.Value(name)
+		}
+	}
+	for name := range strings.FieldsFuncSeq(s.Origin.Variables, func(r rune) bool { return r == ',' }) {
+		p.Variables[name] = cmp.Or(own.Value(name), Unrecorded)
+	}
+
+	maps.Copy(p.Variables, s.releasedValues(own))
+	maps.DeleteFunc(p.Variables, func(name, value string) bool { return value == "" || value == own.Defaults[name] })
+	if p.Variables["ROUTER_TOPIC"] == identity.DefaultTopic(identity.Format(s.Routing.Format)) {
+		delete(p.Variables, "ROUTER_TOPIC")
+	}
+
+	s.Current = p
+	s.Guard = DiskGuard{}
+}
+
+// releasedValues returns the values that an earlier release has stored. "" stands for the default.
+func (s *Settings) releasedValues(own table.Choices) map[string]string {
+	values := map[string]string{"ROUTER_SERVICE": ""}
+	if s.Origin.ServiceSet {
+		values["ROUTER_SERVICE"] = s.Origin.Service
+	}
+	if s.Delivery != "" {
+		values["RELAY_DELIVERY"] = s.Delivery
+		values["RELAY_AFTER_PUBLISH"] = s.AfterPublish
+	}
+	if s.MarkColumn != "" {
+		values["OUTBOX_COLUMN_PUBLISHED_AT"] = s.MarkColumn
+		values["OUTBOX_PENDING"] = ""
+	}
+	if s.Pending != s.MarkColumn {
+		values["OUTBOX_PENDING"] = rowstatus.Respell(s.Pending)
+	}
+
+	if columns := strings.Fields(s.Origin.TopicColumns); len(columns) == 3 {
+		values["OUTBOX_COLUMN_TOPIC"] = columns[0]
+		values["OUTBOX_COLUMN_AGGREGATE_TYPE"] = columns[1]
+		values["OUTBOX_COLUMN_EVENT_TYPE"] = columns[2]
+	}
+	if s.Routing == (Routing{}) {
+		return values
+	}
+
+	for name, field := range s.Routing.byVariable() {
+		values[name] = *field
+	}
+	values["ROUTER_SCHEMA_REGISTRY_URL"] = ""
+	if s.Routing.Registry {
+		values["ROUTER_SCHEMA_REGISTRY_URL"] = cmp.Or(own.Value("ROUTER_SCHEMA_REGISTRY_URL"), Unrecorded)
+	}
+	return values
+}

@@ -1,0 +1,223 @@
+package admission
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/postgres/state"
+	"walrelay/postgres/table"
+)
+
+// These rules keep a relay from publishing if its settings would send the table's events elsewhere by mistake.
+// docs/operate/changing-settings.md states them, and test/settings has their stories. This file does no I/O.
+
+// rollbackWindow is how long replaced settings may lead again, although they lack a variable.
+const rollbackWindow = 7 * 24 * time.Hour
+
+// Decide returns the differences for which the relay must wait.
+func (c Candidate) Decide(last state.Record) Differences {
+	return slices.DeleteFunc(c.differences(last), func(d Difference) bool {
+		return !c.Strict && slices.Contains(c.Outbox.Choices.Accept, d.Variable)
+	})
+}
+
+// differences is Decide without RELAY_ACCEPT.
+func (c Candidate) differences(last state.Record) Differences {
+	if last.Current.Variables == nil {
+		return nil
+	}
+
+	lost := c.lostVariables(last)
+	renamed := c.renamedDatabase(last)
+	separate := c.isCopy(last) && (c.hasOwnTopics(last, lost) || c.hasOwnCluster(last))
+	shared := c.sharedWithOriginal(last, separate)
+	if separate && !c.Strict && !slices.Contains(c.Outbox.Choices.Accept, DatabaseVariable) {
+		// No copy may publish the rows that its original leaves alone.
+		lost = slices.DeleteFunc(lost, func(d Difference) bool { return d.Variable != "OUTBOX_PENDING" })
+		return slices.Concat(lost, renamed, shared)
+	}
+
+	service := renamed
+	if len(service) == 0 {
+		service = c.otherService(last)
+	}
+	d := slices.Concat(c.otherCluster(last), lost, service, c.addedVariables(last))
+	if len(shared) > 0 && len(renamed) == 0 { // restoring the original's values would be the wrong advice
+		for i := range d {
+			d[i].Fix = ""
+		}
+	}
+	return append(d, shared...)
+}
+
+// isSuperseded reports whether walrelay accept has stored settings since this process last agreed with them.
+func (c Candidate) isSuperseded(last state.Record) bool {
+	return c.Strict || (c.Seen.Any && last.Changes.Accepted.After(c.Seen.Accepted))
+}
+
+// isClone reports whether the server is new, and has either a new address, or a new system identifier and a service of its own.
+// A restart or a failover changes only the server, and a new host name only the address.
+func (c Candidate) isClone(last state.Record) bool {
+	own, stored := c.origin(), last.Origin
+	if stored.Instance == "" || stored.Instance == own.Instance || stored.Instance == c.Seen.Origin.Instance {
+		return false
+	}
+
+	newAddress := stored.Database != own.Database || !overlap(split(stored.Hosts), split(own.Hosts))
+	ownService := c.Outbox.ServiceSet && c.Outbox.Choices.Service != last.Current.Service
+	return (newAddress && address(c.Seen.Origin) != address(stored)) || (last.OtherSystem && ownService)
+}
+
+// isCopy also includes the copy of a schema, which is a new tenant, and any table that has moved if no Origin is stored.
+func (c Candidate) isCopy(last state.Record) bool {
+	return c.isClone(last) || (last.Moved && last.Origin.Table != c.Outbox.Table.String())
+}
+
+// hasOwnTopics is false if ROUTER_TOPIC_MAP still sends some events to a topic of the original.
+func (c Candidate) hasOwnTopics(last state.Record, lost Differences) bool {
+	own, stored := c.Outbox.Choices, last.Current
+	ownService := c.Outbox.ServiceSet && c.Outbox.Service != last.Naming.Service
+	if last.Origin == (state.Origin{}) && lost.Has("ROUTER_TOPIC") && !ownService { // the table has also moved in a restore
+		return false
+	}
+
+	const rename = "ROUTER_TOPIC_RENAME"
+	return own.Value(rename) != stored.Value(rename) || (own.Topic() != stored.Topic() && !overlap(own.MappedTopics(), stored.MappedTopics()))
+}
+
+func (c Candidate) hasOwnCluster(last state.Record) bool {
+	if last.Routing.Cluster == "" {
+		return !c.maySeeSameBrokers(last)
+	}
+	return c.Cluster != "" && c.Cluster != last.Routing.Cluster
+}
+
+// maySeeSameBrokers is also true if the last leader has stored no address.
+func (c Candidate) maySeeSameBrokers(last state.Record) bool {
+	return last.Origin.Brokers == "" || overlap(hostsOf(c.Outbox.Choices.Brokers), hostsOf(split(last.Origin.Brokers)))
+}
+
+// sharedWithOriginal reports a clone whose events could reach a topic of its original.
+func (c Candidate) sharedWithOriginal(last state.Record, separate bool) Differences {
+	if !c.isClone(last) {
+		return nil
+	}
+
+	d := Difference{Variable: DatabaseVariable, Text: fmt.Sprintf(
+		"DATABASE_URL leads to %s, which may be a copy of the last leader's %s, but has the same Kafka cluster", address(c.origin()), address(last.Origin))}
+	switch {
+	case !separate:
+		d.Text += " and topics"
+		d.Fix = "give a copy its own KAFKA_BROKERS or topics"
+	case c.NamedTopic != "" && !c.hasOwnCluster(last):
+		d.Text += fmt.Sprintf(", and rows that name the topic %q", c.NamedTopic)
+		d.Fix = "give a copy its own KAFKA_BROKERS, or limit it to its own topics with ROUTER_TOPIC_ALLOW"
+	default:
+		return nil
+	}
+	return Differences{d}
+}
+
+// otherCluster reports another cluster id, unless the same address now leads to another cluster.
+func (c Candidate) otherCluster(last state.Record) Differences {
+	stored := last.Routing.Cluster
+	replaced := c.Seen.Cluster == stored || (c.maySeeSameBrokers(last) && c.Seen.Led != stored)
+	if stored == "" || c.Cluster == stored || (replaced && !c.isSuperseded(last)) {
+		return nil
+	}
+
+	d := Difference{Variable: ClusterVariable, Own: c.Cluster, Stored: stored,
+		Fix: "correct DATABASE_URL, or use the last leader's KAFKA_BROKERS only if this relay belongs to the same environment"}
+	if c.Cluster == "" {
+		d.Text = "KAFKA_BROKERS may lead to another cluster than " + stored + ", and no broker has answered yet"
+	}
+	return Differences{d}
+}
+
+// otherService reports another {service} that comes with other topics, or a lost ROUTER_SERVICE, which also names the source of events.
+func (c Candidate) otherService(last state.Record) Differences {
+	own, stored := c.Outbox.Choices, last.Current
+	d, differs := c.compare(stored).find(ServiceVariable)
+	if !differs || (own.Topic() == stored.Topic() && !c.isLost(last, ServiceVariable)) {
+		return nil
+	}
+
+	d.Fix = "use the last leader's ROUTER_SERVICE only if this relay belongs to the same service and environment, because those are its topics; " +
+		"give each service its own OUTBOX_TABLE"
+	return Differences{d}
+}
+
+func (c Candidate) renamedDatabase(last state.Record) Differences {
+	if last.Naming.Service != "" {
+		last.Naming.Service = c.show(last.Current, ServiceVariable)
+	}
+	if why := last.RenamedDatabase(c.Outbox); why != nil {
+		return Differences{{Variable: ServiceVariable, Text: why.Reason, Fix: why.Remedy}}
+	}
+	return nil
+}
+
+// lostVariables returns the variables that had an effect, and are now unset.
+func (c Candidate) lostVariables(last state.Record) (lost Differences) {
+	leavesKeep := last.Keeps() && c.Outbox.AfterPublish != checkpoint.Keep
+	for _, d := range c.compare(last.Current) {
+		switch {
+		case d.Variable == ServiceVariable || !c.isLost(last, d.Variable):
+		case d.Variable == "RELAY_AFTER_PUBLISH" && d.Stored == string(checkpoint.Keep): // state.Table.CheckSettings decides
+		case leavesKeep && d.Variable == "OUTBOX_COLUMN_PUBLISHED_AT" && c.Info.HasOwnMarks(c.Outbox.Columns.PublishedAt): // migrate mark prints that value
+		case d.Variable == "OUTBOX_PUBLISHED" && !slices.ContainsFunc(table.StatusColumns(d.Stored), c.hasColumn): // its columns were dropped
+		default:
+			lost = append(lost, Difference{Variable: d.Variable, Stored: d.Stored, Fix: "restore the last leader's variables"})
+		}
+	}
+	return lost
+}
+
+// isLost reports whether the last leader had a variable that this relay lacks, unless this relay is a rollback.
+func (c Candidate) isLost(last state.Record, name string) bool {
+	if last.Current.Variables[name] == "" || slices.Contains(c.Outbox.Choices.Explicit, name) {
+		return false
+	}
+
+	isOwn := func(p state.Period) bool { return p.Variables != nil && len(c.compare(p.Profile)) == 0 }
+	return c.Strict || limitsEvents(name) || !slices.ContainsFunc(mayReturn(last.Earlier, last.Now), isOwn)
+}
+
+// limitsEvents reports whether a variable keeps rows from being sent, or from a topic. Losing it is a leak, even in a rollback.
+func limitsEvents(name string) bool {
+	return name == "OUTBOX_PENDING" || name == "ROUTER_TOPIC_ALLOW" || name == "OUTBOX_COLUMN_TOPIC"
+}
+
+// mayReturn returns the earlier settings to which a rollback is possible.
+func mayReturn(earlier []state.Period, now time.Time) []state.Period {
+	for i, p := range slices.Backward(earlier) {
+		if p.Final || now.Sub(p.Until) > rollbackWindow {
+			return earlier[i+1:]
+		}
+	}
+	return earlier
+}
+
+// addedVariables returns the variables that walrelay accept has removed. A relay that still has them would store them again.
+func (c Candidate) addedVariables(last state.Record) (added Differences) {
+	for _, d := range c.compare(last.Current) {
+		isAdded := last.Current.Variables[d.Variable] == "" && c.Outbox.Choices.Variables[d.Variable] != ""
+		if isAdded && d.Variable != ServiceVariable && c.isSuperseded(last) {
+			added = append(added, Difference{Variable: d.Variable, Own: d.Own, Fix: "unset the variables that walrelay accept has removed"})
+		}
+	}
+	return added
+}
+
+// MayGuardDisk reports whether a relay that waits may run the disk guard for the last leader. It must find the same
+// rows pending, and must not belong to another environment or service.
+func (c Candidate) MayGuardDisk(last state.Record, waitsFor Differences) bool {
+	disqualifies := func(d Difference) bool {
+		return d.Variable == ClusterVariable || d.Variable == ServiceVariable || strings.HasPrefix(d.Variable, "OUTBOX_")
+	}
+	return last.Guard.Mode != "" && last.Origin.Table == c.Outbox.Table.String() &&
+		!slices.ContainsFunc(slices.Concat(waitsFor, c.Compare(last.Settings)), disqualifies)
+}

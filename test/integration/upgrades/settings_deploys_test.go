@@ -1,0 +1,120 @@
+package upgrades
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+	"walrelay/test/staterow"
+)
+
+// test/settings has the stories of the gate. These tests cover what needs real servers.
+
+func TestRollbackOfAnAddedVariable(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling")
+	in.publishOne()
+	for _, added := range []string{"ROUTER_HEADERS=id", exactlyOnce} { // the second rewrites the whole record
+		rollBack := in.set(added)
+		in.publishOne()
+		rollBack()
+		in.publishOne()
+	}
+	in.expectEachOnce()
+}
+
+// The release reads other fields than the present program, and must not become a stray relay that nothing stops.
+func TestReleaseKeepsItsGate(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling ROUTER_TOPIC=events KAFKA_BROKERS="+startCluster(t, "blue"))
+	in.start()
+	in.await("blue", storedCluster)
+
+	in.set("ROUTER_TOPIC= KAFKA_BROKERS=" + startCluster(t, "green"))
+	released := fixture.Program(t, fixture.Release(t, fixture.LatestRelease), in.RelayEnviron(t), "run")
+	in.awaitLog(released, waits, "KAFKA_BROKERS is green instead of blue", "ROUTER_TOPIC is unset instead of events")
+}
+
+func TestDumpBehindTheSameHostName(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling")
+	in.publishOne()
+
+	const restart = `UPDATE walrelay_state SET snapshot = jsonb_set(snapshot::jsonb, '{origin,instance}', '"earlier"') WHERE shard = ` + staterow.Settings
+	in.DB.Exec(t, restart+"; UPDATE walrelay_state SET system_id = 1")
+	in.set("ROUTER_SERVICE={svc}-staging")
+	in.publishOne()
+
+	// The database is now staging's own, so a further service is no clone.
+	in.DB.Exec(t, restart)
+	in.set("ROUTER_SERVICE={svc}-billing")
+	in.expectWait("ROUTER_SERVICE is")
+}
+
+func TestTenantsReportAWaitOnce(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling REPLICATION_SLOT= REPLICATION_PUBLICATION=")
+	in.DB.Exec(t, "CREATE SCHEMA org_a; CREATE SCHEMA org_b; CREATE SCHEMA org_c")
+	in.set("OUTBOX_TABLES=org_*.outbox ROUTER_TOPIC={svc}.{schema}")
+	in.command(0, "migrate", "up")
+
+	schemas := []string{"org_a", "org_b", "org_c"}
+	publishAll := func() {
+		for _, schema := range schemas {
+			in.table = schema + ".outbox"
+			in.write()
+			in.await("0", "SELECT count(*) FROM "+in.table+" WHERE published_at IS NULL")
+		}
+	}
+
+	first := in.start()
+	publishAll()
+	first.Stop(t)
+
+	in.set("ROUTER_TOPIC=")
+	next := in.Binary(t)
+	in.awaitLog(next, in.expand("ROUTER_TOPIC is unset instead of {svc}.{schema}"), `"command":"walrelay accept"`)
+	fixture.Contains(t, in.command(0, "accept", "--yes"), "accepted for 3 tables")
+	publishAll()
+	next.Stop(t)
+
+	if n := strings.Count(next.Log(), "ROUTER_TOPIC is unset"); n != 1 {
+		t.Errorf("the difference is logged %d times:\n%s", n, next.Log())
+	}
+}
+
+// The waiting relay has lost the limit too, and by its own settings would drop the slot of keep.
+func TestWaitingRelayRunsTheDiskGuard(t *testing.T) {
+	t.Parallel()
+	for settings, drops := range map[string]bool{"RELAY_MODE=auto": true, keep: false} {
+		t.Run(fmt.Sprint("drops ", drops), func(t *testing.T) {
+			t.Parallel()
+			in := install(t, settings+" ROUTER_HEADERS=id REPLICATION_MAX_RETAINED_WAL=64MiB")
+			first := in.start()
+			in.write()
+			in.awaitEvents()
+			first.Stop(t)
+			in.await("0", slotCount+" AND active")
+
+			// A lower limit than the relay accepts spares the other tests the WAL.
+			in.write()
+			in.DB.Exec(t, `UPDATE walrelay_state SET snapshot = jsonb_set(snapshot::jsonb, '{guard,max_retained_wal}', '1')
+				WHERE snapshot LIKE '%67108864%' AND shard = `+staterow.Settings)
+			restore := in.set("ROUTER_HEADERS= REPLICATION_MAX_RETAINED_WAL= RELAY_AFTER_PUBLISH= RELAY_MODE=auto")
+			waiting := in.Binary(t)
+			if drops {
+				in.await("0", slotCount)
+			} else {
+				in.awaitLog(waiting, "the relay keeps the slot, because with RELAY_AFTER_PUBLISH=keep")
+				in.await("1", slotCount)
+			}
+			waiting.Stop(t)
+
+			restore()
+			last := in.start()
+			in.awaitEvents()
+			last.Stop(t)
+		})
+	}
+}
