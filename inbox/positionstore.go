@@ -94,7 +94,7 @@ func (in *Inbox[Tx]) positions(ctx context.Context, group string, updates ...pos
 		return stored, err
 	}
 	if err := json.Unmarshal([]byte(result), &stored); err != nil {
-		return stored, err
+		return storedPositions{}, refusal{err}
 	}
 
 	for _, row := range stored.Rows {
