@@ -19,7 +19,8 @@ const (
 	// maxTypes bounds the memory and the queries if a writer puts an id into the type.
 	maxTypes = 4096
 
-	// doubtedEvents is how many events of a type are compared after a sample that a savepoint may have filled in.
+	// doubtedEvents is how many events of a type are compared after a sample that a savepoint may have filled in, or
+	// after a first event whose payload was cleared, which may have been a draft too.
 	doubtedEvents = 1000
 
 	// visibilityWait is how long the first event of a type waits for its transaction to become visible. A commit
@@ -65,7 +66,6 @@ type typeChecks struct {
 	states      map[eventType]*typeState
 	further     typeState // shared by the types beyond maxTypes
 	matched     bool      // an event was inserted complete
-	replaced    bool      // the table's version of an event was published
 	logged      bool      // that a type is filled in
 	invisible   bool      // the last comparison has found its transaction invisible, even after visibilityWait
 	pausedUntil time.Time // after the server has refused a comparison
@@ -111,8 +111,7 @@ func (s *session) useCommitted(r *streamedRow) error {
 
 	result := stored.classify(r.event, r.fault, circumstances{backlog: backlog, habit: habit, typeFilledIn: required, rowLimit: s.shared.RowLimit})
 	s.noteComparison(kind, r, result)
-	if result.replaces() {
-		types.replaced = true
+	if result == rowFilledIn || result == rowPossiblyFilledIn {
 		r.event = stored.event
 		r.fault = stored.fault
 		s.window.KeepOrder(r.event)
@@ -125,20 +124,26 @@ func (s *session) noteComparison(kind *typeState, r *streamedRow, result compari
 	kind.doubts = max(kind.doubts-1, 0)
 	kind.undecided = false
 
+	if result == rowCleared && !kind.checked {
+		kind.doubts = doubtedEvents
+	}
+
 	switch result {
-	case rowMatches, rowRemoved:
+	case rowMatches, rowRemoved, rowCleared:
 		kind.checked = true
 		kind.emptyChecked = kind.emptyChecked || looksLikeDraft(r.event.Payload)
 		s.source.types.matched = s.source.types.matched || result == rowMatches
 	case rowFilledIn:
-		s.source.habit.set(state.FillsIn)
 		s.rereadType(kind, r.id.ID())
-	case rowProbablyFilledIn:
-		s.rereadType(kind, r.id.ID())
+	case rowPossiblyFilledIn:
+		kind.undecided = true
+		if s.source.habit.get() == state.HabitUnknown { // a match of another type must not make the table complete
+			s.source.habit.set(state.FillsIn)
+		}
 	case rowEditedLater:
 		s.source.warnOfEdit(r.id.ID())
 		kind.undecided = true
-	case rowClearedLater, rowPossiblyFilledIn:
+	case rowClearedLater:
 		kind.undecided = true
 	}
 }
@@ -156,7 +161,6 @@ func (s *session) takeSample() {
 		kind.doubts = doubtedEvents
 		return
 	}
-	s.source.habit.set(state.FillsIn)
 	s.rereadType(kind, sampled.row.ID())
 }
 
@@ -165,6 +169,7 @@ func (s *session) rereadType(kind *typeState, row string) {
 		s.log.Info("the application completes rows after inserting them: events of those types are read from the table", "row", row)
 	}
 	s.source.types.logged = true
+	s.source.habit.set(state.FillsIn)
 	kind.filledIn = true
 }
 

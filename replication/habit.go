@@ -67,9 +67,8 @@ SELECT bool_and(cmin::text = '0' AND xmax::text = '0') FROM (SELECT cmin, xmax F
 // noteCaughtUp concludes that the rows are inserted complete. That waits for the end of the first backlog, because
 // a later part of it may have been filled in inside savepoints.
 func (s *session) noteCaughtUp() {
-	types := &s.source.types
 	current := !s.wire.Behind() || s.feedback.keepaliveLSN == s.feedback.received
-	if current && types.matched && !types.replaced && !s.tracker.InTransaction() {
+	if current && s.source.types.matched && !s.tracker.InTransaction() {
 		s.source.habit.set(state.InsertsComplete)
 	}
 }

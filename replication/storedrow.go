@@ -35,17 +35,14 @@ type storedRow struct {
 type comparison uint8
 
 const (
-	rowMatches          comparison = iota
-	rowRemoved                     // it is deleted, or its own transaction has cleared the payload
-	rowClearedLater                // it no longer shows what was committed
-	rowEditedLater                 // a later transaction has changed it
-	rowPossiblyFilledIn            // it is published as a poll would publish it, but says nothing about its type
-	rowProbablyFilledIn            // a savepoint has filled it in, unless a later transaction has edited the backlog
+	rowMatches comparison = iota
+	rowRemoved
+	rowCleared          // its payload was cleared before or just after the commit
+	rowClearedLater     // it no longer shows what was committed
+	rowEditedLater      // a later transaction has changed it
+	rowPossiblyFilledIn // it is published as a poll would publish it, but says nothing about its type
 	rowFilledIn
 )
-
-// replaces reports whether the table's version is the event.
-func (c comparison) replaces() bool { return c >= rowPossiblyFilledIn }
 
 // circumstances is what else classify needs to know.
 type circumstances struct {
@@ -65,25 +62,23 @@ func (v storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c c
 		return rowMatches
 	}
 
-	empty := !v.large && (len(v.event.Payload) == 0 || looksLikeDraft(v.event.Payload))
-	hadPayload := streamed.Payload != nil || streamed.Size > c.rowLimit
-	fillsDraft := looksLikeDraft(streamed.Payload) && v.event.Payload != nil
-	cleared := empty && hadPayload && !fillsDraft && !sameValue(v.event.Payload, streamed.Payload)
+	empty := !v.large && isEmpty(v.event.Payload)
+	hadContent := !isEmpty(streamed.Payload) || streamed.Size > c.rowLimit
+	becameNull := streamed.Payload != nil && v.event.Payload == nil
+	cleared := empty && (hadContent || becameNull)
 	switch {
 	case cleared && (v.sameXID || !c.backlog):
-		return rowRemoved
+		return rowCleared
 	case cleared:
 		return rowClearedLater
 	case v.sameXID:
 		return rowFilledIn
 	case !v.pending, empty: // an erasure can change the key of an event that has no payload
 		return rowEditedLater
-	case c.backlog && c.habit == state.InsertsComplete && !c.typeFilledIn:
+	case c.backlog && c.habit == state.InsertsComplete:
 		return rowEditedLater
-	case v.laterCommand && !c.backlog:
-		return rowFilledIn
 	case v.laterCommand:
-		return rowProbablyFilledIn
+		return rowFilledIn
 	case v.commandLost, c.typeFilledIn:
 		return rowPossiblyFilledIn
 	}
@@ -92,6 +87,8 @@ func (v storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c c
 
 // looksLikeDraft reports whether a payload is one with which ORMs insert a row. NULL is a tombstone.
 func looksLikeDraft(payload []byte) bool { return string(payload) == "{}" || string(payload) == "null" }
+
+func isEmpty(payload []byte) bool { return len(payload) == 0 || looksLikeDraft(payload) }
 
 func sameValue(a, b []byte) bool { return bytes.Equal(a, b) && (a == nil) == (b == nil) }
 

@@ -89,13 +89,21 @@ func TestFilledInBacklogAfterAnIdleStart(t *testing.T) {
 	f.DB.Exec(t, filledIn(4, "SAVEPOINT s;"))
 	ageBacklog(t, f)
 
-	r = streaming(t, f)
+	streaming(t, f)
 	expect(t, f, "1 2 3 4")
-	f.Confirmed(t)
-	stop(t, f, r)
-	if habit := f.DB.Text(t, habitSQL); habit != "none" {
-		t.Errorf("the stored habit is %s, although a backlog cannot show it", habit)
-	}
+
+	// Otherwise a later process that sees only the other type would take the table for complete.
+	awaitHabit(t, f, "fills_in")
+}
+
+// The first event of the type ends with an empty payload, so it does not show whether the type is filled in.
+func TestDraftsAfterAClearedPayload(t *testing.T) {
+	t.Parallel()
+	f := auto(t)
+	streaming(t, f)
+	f.DB.Exec(t, insert(1)+"UPDATE outbox SET payload = '{}' WHERE id = lastval()")
+	f.DB.Exec(t, filledIn(2, ""))
+	expect(t, f, "1 2")
 }
 
 func TestClearedPayloadIsPublishedAsInserted(t *testing.T) {
