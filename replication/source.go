@@ -188,7 +188,8 @@ func (src *Source) setPhase(p Phase) {
 			if next.Phase.Active() {
 				next.ActiveUntil = time.Now()
 			}
-			if next.Phase == PhaseStreaming && time.Since(next.LastMessage) > 2*pingAfter+src.cfg.StatusInterval {
+			silent := !next.full && time.Since(next.LastMessage) > 2*pingAfter+src.cfg.StatusInterval // a full session does not read
+			if next.Phase == PhaseStreaming && silent {
 				next.ActiveUntil = next.LastMessage // the outage began with the silence
 			}
 			next.Phase = p

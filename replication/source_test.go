@@ -15,3 +15,12 @@ func TestOutageBeginsWithTheSilence(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitingForKafkaIsNoSilence(t *testing.T) {
+	var src Source
+	src.state.Store(&State{Phase: PhaseStreaming, LastMessage: time.Now().Add(-time.Hour), full: true})
+	src.setPhase(PhaseStopped)
+	if got := time.Since(src.State().ActiveUntil); got >= time.Hour {
+		t.Errorf("the outage has lasted %v, although the session has only just ended", got)
+	}
+}
