@@ -9,12 +9,13 @@ import (
 )
 
 var (
-	// comment allows a name such as "Outbox #2".
-	comment = regexp.MustCompile(`^#|\s#(\D|$)`)
-	// regexComment is stricter, because # is ordinary in a regular expression, as in [^ #]+.
-	regexComment = regexp.MustCompile(`(^|\s)#+(\s|$)|\s#[\pL\s]+$`)
-	quotedStatus = regexp.MustCompile(`="[^"]*"`)
-	wildcard     = regexp.MustCompile(`(^|\.)\*|\*($|\.)`)
+	// comment allows texts such as "Outbox #2" and "Order #{id}".
+	comment = regexp.MustCompile(`^#|\s#([^\d{]|$)`)
+	// proseComment is for values in which # is ordinary, such as the user #relay or the regular expression [^ #]+.
+	proseComment = regexp.MustCompile(`(^|\s)#+(\s+[\pL\d]|$)|\s#\pL[^\\()[\]*+?|$]*$`)
+
+	quotedText = regexp.MustCompile(`"[^"]*"`)
+	wildcard   = regexp.MustCompile(`(^|\.)\*|\*($|\.)`)
 )
 
 // checkLiterals finds comments and wildcards that would be taken literally: Docker and systemd keep
@@ -37,8 +38,8 @@ func checkLiterals(environ []string) (problems Problems) {
 }
 
 func hasComment(name, value string) bool {
-	if strings.HasSuffix(name, "_REGEX") {
-		return regexComment.MatchString(value)
+	if strings.HasSuffix(name, "_REGEX") || name == "KAFKA_SASL_USERNAME" {
+		return proseComment.MatchString(value)
 	}
-	return comment.MatchString(quotedStatus.ReplaceAllString(value, "="))
+	return comment.MatchString(quotedText.ReplaceAllString(value, `""`))
 }

@@ -17,6 +17,7 @@ func TestCommentInAValueIsRefused(t *testing.T) {
 	for _, variable := range []string{
 		"OUTBOX_PENDING=status=NEW # checked", "OUTBOX_PENDING=status=NEW\t#checked", `OUTBOX_PENDING=status="NEW" # "checked"`, "ROUTER_SERVICE= # the default",
 		"ROUTER_SERVICE=#default", "ROUTER_SERVICE='shop' # 2 teams", "ROUTER_TOPIC_REGEX=(.*)  # all", "ROUTER_TOPIC_REGEX=# none", "ROUTER_TOPIC_REGEX=(.*) #all",
+		"ROUTER_TOPIC_REGEX=(.*) #TODO: all-topics", "ROUTER_TOPIC_REGEX=(.*) # all (for now)", "OUTBOX_COLUMN_HEADERS=#none", "KAFKA_SASL_USERNAME=# none",
 	} {
 		name, _, _ := strings.Cut(variable, "=")
 		if _, _, err := Load(minimalEnv(variable)); err == nil || !strings.Contains(err.Error(), name+" ends in a # comment") {
@@ -26,7 +27,8 @@ func TestCommentInAValueIsRefused(t *testing.T) {
 
 	for _, variable := range []string{
 		"KAFKA_SASL_PASSWORD=#a # b", "ROUTER_TOPIC_REGEX=([^ #]+) #(.*)", "ROUTER_TOPIC_REGEX=#(.*)", "ROUTER_SOURCE=/shop#orders",
-		`OUTBOX_PENDING=status="on # hold"`, "ROUTER_HEADERS='channel=a # b'",
+		`OUTBOX_PENDING=status="on # hold"`, "ROUTER_HEADERS='channel=a # b'", `OUTBOX_PENDING=status = NEW|"on # hold"`, "ROUTER_HEADERS=ref=Order #{id}",
+		"ROUTER_TOPIC_REGEX=(.*) # (.*)", "OUTBOX_COLUMN_AGGREGATE_ID='Order #'", "KAFKA_SASL_USERNAME=#relay",
 	} {
 		if problems := checkLiterals([]string{variable}); len(problems) > 0 {
 			t.Errorf("%s: got %v", variable, problems)
