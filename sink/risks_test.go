@@ -175,6 +175,9 @@ func TestTimestampPastRetentionWarning(t *testing.T) {
 	send(61 * time.Minute)
 	send(61 * time.Minute)
 	p.expectRisk(pastRetention, 1, 1)
+	if log := p.log.String(); !strings.Contains(log, "insert the deleted events again, or, only with RELAY_AFTER_PUBLISH=mark, replay") {
+		t.Errorf("the remedy must also work with keep and delete, which replay refuses: %s", log)
+	}
 
 	for i, fix := range []struct{ name, value string }{{"retention.ms", "-1"}, {"message.timestamp.type", "LogAppendTime"}, {"cleanup.policy", "compact"}} {
 		k.set(t, topic, fix.name, fix.value)
