@@ -29,9 +29,9 @@ func TestMarkOfAStreamedTableIsAQuestion(t *testing.T) {
 		CREATE TABLE polled (id serial PRIMARY KEY, payload jsonb, sent_at timestamptz);
 		CREATE PUBLICATION connector FOR TABLE flagged, timed; CREATE PUBLICATION walrelay FOR TABLE polled`)
 
-	expect := func(table, want string) {
+	expect := func(table, want string, environ ...string) {
 		t.Helper()
-		r, err := inspectTable(t.Context(), db.Connect(t), table, nil)
+		r, err := inspectTable(t.Context(), db.Connect(t), table, environ)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -55,6 +55,7 @@ func TestMarkOfAStreamedTableIsAQuestion(t *testing.T) {
 
 	expect("flagged", "-; ask is_acknowledged=false,is_acknowledged; ask is_acknowledged=true")
 	expect("timed", "-; ask published_at")
+	expect("timed", "", "OUTBOX_COLUMN_PUBLISHED_AT=published_at")
 	expect("polled", "sent_at")
 }
 

@@ -54,7 +54,9 @@ func (g *guesser) settings() {
 // confirmMark turns the settings of the mark into questions if another program streams the table. Such a
 // publisher needs no mark, so the column may be that of a consumer, which skips the rows that have it set.
 func (g *guesser) confirmMark() {
-	if g.table.OtherSlot == "" || len(g.result.StateColumns) == 0 {
+	column := g.result.PublishedColumn
+	answered := column != "" && g.table.Given[PublishedAt.variable()] != ""
+	if g.table.OtherSlot == "" || answered || len(g.result.StateColumns) == 0 {
 		return
 	}
 
@@ -66,7 +68,7 @@ func (g *guesser) confirmMark() {
 		}
 	}
 
-	if column := g.result.PublishedColumn; column != "" {
+	if column != "" {
 		name := PublishedAt.variable()
 		g.result.Settings = slices.DeleteFunc(g.result.Settings, func(s Setting) bool { return s.Name == name })
 		g.set(name, "-") // the default would use a column named published_at
