@@ -12,12 +12,15 @@ func TestInsertsThatDisagreeWithAColumn(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Bare())
 	const (
-		random   = "id uuid PRIMARY KEY DEFAULT gen_random_uuid()"
-		sequence = "id bigserial PRIMARY KEY"
-		shuffled = "(v * 3) % 5"
-		later    = "now() + v * interval '1 ms'"
+		random     = "id uuid PRIMARY KEY DEFAULT gen_random_uuid()"
+		sequence   = "id bigserial PRIMARY KEY"
+		shuffled   = "(v * 3) % 5"
+		later      = "now() + v * interval '1 ms'"
+		ormMarks   = "DO $$DECLARE r uuid; BEGIN FOR r IN SELECT id FROM %s ORDER BY id LOOP UPDATE %s SET sent_at = now() WHERE id = r; END LOOP; END$$"
+		repeatable = "id uuid PRIMARY KEY DEFAULT md5(nextval('ids')::text)::uuid"
 	)
 
+	f.DB.Exec(t, "CREATE SEQUENCE ids")
 	for i, c := range []struct {
 		name, id, column, value, time, order, then string
 
@@ -30,6 +33,8 @@ func TestInsertsThatDisagreeWithAColumn(t *testing.T) {
 		{"sequence", sequence, "sequence_number", "v + 8", later, shuffled, "UPDATE %s SET sent_at = now()", "sequence_number", false},
 		{"in order", random, "aggregate_version", "v", later, "v", "", "", false},
 		{"updated out of order", random, "aggregate_version", "v", later, shuffled, "UPDATE %s SET sent_at = now()", "", false},
+		{"marked by an ORM", repeatable, "aggregate_version", "v", later, "v", ormMarks, "aggregate_version", true},
+		{"only the marks share a transaction", repeatable, "aggregate_version", "v", "now() - (9 - v) * interval '1 s'", "v", ormMarks, "", false},
 		{"version of the schema", sequence, "version", "1 + v % 2", later, "v", "", "", false},
 		{"only the clock is off", sequence, "aggregate_version", "v", "now() - v * interval '1 ms'", "v", "", "", false},
 	} {
@@ -44,7 +49,7 @@ func TestInsertsThatDisagreeWithAColumn(t *testing.T) {
 		_, named, _ := strings.Cut(out, `not inserted in the order of column "`)
 		named, _, _ = strings.Cut(named, `"`)
 		advisesMark := strings.Contains(out, "run walrelay migrate mark")
-		if named != c.want || strings.Contains(out, "use RELAY_MODE=polling") != c.polling || advisesMark != (c.id == random && c.want == "") {
+		if named != c.want || strings.Contains(out, "use RELAY_MODE=polling") != c.polling || advisesMark != (c.id != sequence && c.want == "") {
 			t.Errorf("%s: want column %q and polling %t, got %s", c.name, c.want, c.polling, out)
 		}
 	}

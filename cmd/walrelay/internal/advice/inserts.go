@@ -19,6 +19,9 @@ import (
 // orderCheck is the Check of the warning that the inserts do not follow a version, position or time column.
 const orderCheck = "insert order"
 
+// transactionSpan is how close the creation times of updated rows must be to suggest that one transaction has inserted them.
+const transactionSpan = 100 * time.Millisecond
+
 // These patterns match column names in lower case.
 var (
 	positionName = regexp.MustCompile(`version|position|sequence|revision|ordinal|(seq|index|idx|(sort|event)_?order)_?(no|nr|num|number)?$|event_?(no|nr|num)`)
@@ -119,7 +122,8 @@ func (s *insertOrder) follows(a, b insert, c orderColumn) bool {
 	case s.byID:
 		return true
 	case !asInserted: // an ORM that sorts its updates by the primary key does so with its inserts too
-		return sameTransaction && a.command < b.command && a.id < b.id
+		insertedTogether := b.created.Sub(a.created).Abs() < transactionSpan
+		return insertedTogether && sameTransaction && a.command < b.command && a.id < b.id
 	}
 	return sameTransaction && (a.command < b.command || (a.page == b.page && !s.partitioned))
 }
