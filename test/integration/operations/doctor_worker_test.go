@@ -42,7 +42,7 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 
 	produce(&kgo.Record{Key: []byte("other"), Value: []byte(`{"envelope": 1}`), Headers: []kgo.RecordHeader{{Key: "unrelated"}}})
 	produce(&kgo.Record{Key: []byte("ambiguous"), Value: []byte(`{}`), Headers: []kgo.RecordHeader{{Key: "unrelated"}}})
-	expectFinding(t, f, "warn", "records", "has the value of these published rows")
+	expectFinding(t, f, "warn", "records", "has the key and value of these published rows")
 
 	for n := 1; n <= 6; n++ {
 		produce(&kgo.Record{

@@ -127,7 +127,7 @@ type checker struct {
 
 	// These are for compareRecords.
 	rows          []sampledRow
-	sampled       time.Time // when rows had been read
+	sampled       time.Time // just before rows were read
 	history       state.History
 	recordsDiffer bool
 

@@ -65,17 +65,17 @@ func (c *checker) compareHeaders(pairs []pair) {
 // differInHeader returns those of the pairs whose row lacks the record's values of a header. An uncertain pair counts
 // only if no record at all has the value of any of these rows.
 func (c *checker) differInHeader(name string, pairs []pair) []pair {
-	ours := make(map[uint64]bool)
+	ours := make(map[datum]bool)
 	for _, p := range pairs {
 		if values := p.row.headers[name]; values != nil {
-			ours[values[0].hash] = true
+			ours[values[0].asText()] = true
 		}
 	}
-	noneAgrees := !slices.ContainsFunc(pairs, func(p pair) bool { return ours[p.record.headers[name][0].hash] })
+	noneAgrees := !slices.ContainsFunc(pairs, func(p pair) bool { return ours[p.record.headers[name][0].asText()] })
 
 	return filter(pairs, func(p pair) bool {
-		reliable := p.certain || (noneAgrees && p.row.published && p.record.time.Before(c.sampled))
-		same := slices.EqualFunc(p.record.headers[name], p.row.headers[name], func(a, b datum) bool { return a.hash == b.hash })
+		reliable := p.certain || (noneAgrees && p.row.maybeSentAs(p.record, c.sampled))
+		same := slices.EqualFunc(p.record.headers[name], p.row.headers[name], func(a, b datum) bool { return a.asText() == b.asText() })
 		return p.row.headers[name] == nil || (reliable && !same)
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/valuehash"
 	"walrelay/decoder"
@@ -34,6 +35,14 @@ type datum struct {
 
 func datumOf(text []byte) datum {
 	return datum{valuehash.Of(text), string(text[:min(len(text), 200)])}
+}
+
+// asText ignores the formatting only of JSON objects and arrays, so that the header 1.10 differs from 1.1.
+func (d datum) asText() datum {
+	if strings.IndexAny(d.head, "{[") == 0 {
+		d.head = ""
+	}
+	return d
 }
 
 func (d datum) String() string {
@@ -60,13 +69,19 @@ type sampledRow struct {
 	id, eventType string
 	mapKey        string // its key in ROUTER_TOPIC_MAP; empty if the row has its own topic
 	published     bool
+	kept          bool // RELAY_AFTER_PUBLISH=keep, so it may be published without a mark
 	sources       []source
+}
+
+// maybeSentAs is false if r is too early or too late for the row.
+func (row *sampledRow) maybeSentAs(r *record, sampled time.Time) bool {
+	return (row.published || (row.kept && r.time.After(row.time))) && r.time.Before(sampled)
 }
 
 // source is a column, or a field of a JSON column, from which a setting can take a part of the record.
 type source struct {
 	name     string
-	hash     uint64
+	value    datum // as text
 	canBeKey bool
 }
 
@@ -84,7 +99,7 @@ func (d *database) describeRow(row *advice.Row) sampledRow {
 		value = identity.WithoutSchemaID(value)
 	}
 
-	r := sampledRow{id: row.ID, eventType: cmp.Or(string(rec.EventType), rec.Topic), published: row.Published,
+	r := sampledRow{id: row.ID, eventType: cmp.Or(string(rec.EventType), rec.Topic), published: row.Published, kept: d.outbox.AfterPublish == checkpoint.Keep,
 		record: record{topic: rec.Topic, partition: -1, time: row.Event.CreatedAt, key: datumOf(rec.Key), value: datumOf(value), headers: map[string][]datum{}}}
 	if rec.Placed {
 		r.partition = rec.Partition
@@ -106,7 +121,7 @@ func (d *database) describeRow(row *advice.Row) sampledRow {
 			text, _ = hex.DecodeString(strings.TrimPrefix(string(text), `\x`)) // the session's bytea_output is hex
 		}
 
-		r.sources = append(r.sources, source{c.Name, valuehash.Of(text), canBeKey(c)})
+		r.sources = append(r.sources, source{c.Name, datumOf(text).asText(), canBeKey(c)})
 		fields = append(fields, jsonSources(c.Name, text)...)
 	}
 
@@ -130,7 +145,7 @@ func jsonSources(column string, text []byte) (all []source) {
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		value, _, _ := textscan.Member(fields[name], nil, nil)
 		if value != nil && plainName().MatchString(name) && len(all) < maxFields {
-			all = append(all, source{column + "." + name, valuehash.Of(value), true})
+			all = append(all, source{column + "." + name, datumOf(value).asText(), true})
 		}
 	}
 	return all
@@ -139,6 +154,7 @@ func jsonSources(column string, text []byte) (all []source) {
 // tail is the latest records of some topics.
 type tail struct {
 	records []*record // those of a partition are newest first
+	read    time.Time // tables with the same topics share a tail, which can then be older than their rows
 
 	// completeSince has the topics of which older records were not read, or have been removed.
 	completeSince map[string]time.Time
@@ -147,7 +163,7 @@ type tail struct {
 
 // readTail reads that many offsets of each partition, and also passes each record to visit.
 func (c *cluster) readTail(ctx context.Context, topics []string, offsets int64, visit func(*kgo.Record)) (tail, error) {
-	t := tail{completeSince: make(map[string]time.Time), encoded: make(map[string]bool)}
+	t := tail{read: time.Now(), completeSince: make(map[string]time.Time), encoded: make(map[string]bool)}
 	starts, startErr := kadm.NewClient(c.client).ListStartOffsets(ctx, topics...)
 	lacksBefore := func(topic string, at time.Time) {
 		if at.After(t.completeSince[topic]) {
@@ -250,15 +266,18 @@ func (m *matcher) pairByValue() {
 		if len(rows) == 0 {
 			rows = filter(unkeyed[value], func(row *sampledRow) bool {
 				unique := len(rowsOf[value]) == 1 && len(keysOf[value]) == 1
-				return unique || slices.ContainsFunc(row.sources, func(s source) bool { return s.hash == r.key.hash })
+				return unique || slices.ContainsFunc(row.sources, func(s source) bool { return s.value == r.key.asText() })
 			})
 		}
 
 		for i, row := range rows {
 			m.found[row] = true
 			if i < len(equal) {
-				m.add(pair{row, equal[i], len(rows) == 1 && len(equal) == 1 && row.published && r.time.Before(m.sampled)})
+				m.add(pair{row, equal[i], len(rows) == 1 && len(equal) == 1 && row.maybeSentAs(r, m.sampled)})
 			}
+		}
+		for _, duplicate := range equal {
+			m.taken[duplicate] = len(rows) > 0
 		}
 	}
 }

@@ -17,7 +17,8 @@ func TestPairsOfRowsAndRecords(t *testing.T) {
 
 	for _, c := range []struct {
 		name, rows, records string
-		compacted           bool
+		compacted, unmarked bool
+		shared              bool      // the records were read before the rows
 		since               time.Time // of topic a
 		want                string
 	}{
@@ -30,18 +31,26 @@ func TestPairsOfRowsAndRecords(t *testing.T) {
 		{name: "a common value", rows: "a/1/x a/2/x", records: "a/3/x a/1/x a/2/x", want: "1/x=a/1/x 2/x=a/2/x"},
 		{name: "missing", rows: "a/3/x3 a/2/x2 a/1/x1", records: "a/3/x3 a/1/x1", want: "3/x3=a/3/x3 1/x1=a/1/x1 x2?"},
 		{name: "older than the topic", rows: "a/2/x2 a/1/x1", records: "a/2/x2", want: "2/x2=a/2/x2"},
+		{name: "only the oldest differs", rows: "a/2/x2 a/1/x1", records: "a/2/x2 a/1/z", want: "2/x2=a/2/x2 1/x1~a/1/z"},
+		{name: "a duplicate is no other row's record", rows: "a/1/x2 a/1/x1", records: "a/1/x2 a/1/x2", want: "1/x2~a/1/x2"},
+		{name: "sent after the topic was read for another table", rows: "a/2/x2 a/1/x1", records: "a/1/x1", shared: true, want: "1/x1=a/1/x1"},
+		{name: "no mark", rows: "a/2/x2 a/1/x1", records: "a/1/x1", unmarked: true, want: "1/x1=a/1/x1"},
 		{name: "compacted", rows: "a/1/y1 a/1/x1", records: "a/1/y1", compacted: true, want: "1/y1=a/1/y1"},
 		{name: "expired", rows: "a/1/y1 a/1/x1", records: "a/1/y1", since: now, want: "1/y1=a/1/y1"},
 		{name: "after the expired ones", rows: "a/1/y1 a/1/x1", records: "a/1/y1", since: now.Add(-time.Hour), want: "1/y1=a/1/y1 x1?"},
 		{name: "no value matches in a long topic", rows: "a/1/x1 a/2/x2", records: "a/1/z", since: now, want: "1/x1~a/1/z"},
 	} {
 		m := matcher{sampled: now.Add(time.Second), found: make(map[*sampledRow]bool), taken: make(map[*record]bool)}
+		m.read = m.sampled
+		if c.shared {
+			m.read = now
+		}
 		if !c.since.IsZero() {
 			m.completeSince = map[string]time.Time{"a": c.since}
 		}
 		for text := range strings.FieldsSeq(c.rows) {
 			r := parse(text, now.Add(-time.Second))
-			m.rows = append(m.rows, sampledRow{record: r, eventType: r.value.head[:1], published: true})
+			m.rows = append(m.rows, sampledRow{record: r, eventType: r.value.head[:1], published: !c.unmarked, kept: c.unmarked})
 		}
 		for text := range strings.FieldsSeq(c.records) {
 			m.records = append(m.records, new(parse(text, now)))
@@ -68,7 +77,7 @@ func TestPairsOfRowsAndRecords(t *testing.T) {
 func TestHeadersOfUncertainPairs(t *testing.T) {
 	c := checker{sampled: time.Now()}
 	with := func(value string) record { return record{headers: map[string][]datum{"h": {datumOf([]byte(value))}}} }
-	for values, want := range map[string]int{"1=2 2=3": 0, "[1]=1 [2]=2": 2} {
+	for values, want := range map[string]int{"1=2 2=3": 0, "[1]=1 [2]=2": 2, "1.10=1.1": 1, "[1.10]=[1.1]": 0} {
 		var pairs []pair
 		for both := range strings.FieldsSeq(values) {
 			ours, theirs, _ := strings.Cut(both, "=")

@@ -40,21 +40,23 @@ func (m *matcher) pairRemaining(s *recordSample) (missing []pair) {
 	for i := range m.rows {
 		row := &m.rows[i]
 		oldest, topicMatches := oldestOnTopic[row.topic]
-		tooOld := i >= cmp.Or(oldestOfType[row.eventType], len(m.rows)) || row.time.Before(oldest.Add(-usualDelay))
 		erased := row.value == datum{} && s.keys[row.topic] != nil // some workers erase the payloads that they have sent
-		if m.found[row] || !row.published || tooOld || erased || m.encoded[row.topic] {
+		if m.found[row] || !row.published || erased || m.encoded[row.topic] {
 			continue
 		}
 
 		since, partial := m.completeSince[row.topic]
-		expected := s.retainsAll[row.topic] && (!partial || row.time.After(since.Add(clockSkew)))
+		retained := s.retainsAll[row.topic] && (!partial || row.time.After(since.Add(clockSkew)))
+		tooOld := i >= cmp.Or(oldestOfType[row.eventType], len(m.rows)) || row.time.Before(oldest.Add(-usualDelay))
+		tooNew := m.read.Before(m.sampled) && (row.time.IsZero() || m.read.Sub(row.time) < usualDelay)
+		expected := retained && !tooOld && !tooNew
 		candidates := filter(byKey[row.key], func(r *record) bool {
 			delay := r.time.Sub(row.time)
 			return !m.taken[r] && delay > -clockSkew && (expected || (r.time.Before(m.sampled) && (delay < usualDelay || row.time.IsZero())))
 		})
 
 		at := slices.IndexFunc(candidates, func(r *record) bool { return expected && r.topic != row.topic && r.value.hash == row.value.hash })
-		if at < 0 && row.key != (datum{}) && (expected || !topicMatches) {
+		if at < 0 && row.key != (datum{}) && ((retained && !tooNew) || !topicMatches) {
 			at = slices.IndexFunc(candidates, func(r *record) bool { return r.topic == row.topic })
 		}
 
@@ -97,9 +99,10 @@ func (c *cluster) reportMissing(ctx context.Context, missing []pair, s *recordSa
 
 	const route = "set ROUTER_TOPIC or ROUTER_TOPIC_MAP to the topics that your consumers read"
 	c.reportDifference(absent, "rows are marked as published, but the relay would send them to topics that do not exist: "+topicsOf(absent), nil,
-		do(route+"; if the worker has not used this Kafka cluster, any explicit ROUTER_TOPIC will do"))
-	c.reportDifference(unmatched, "no record on "+topicsOf(unmatched)+" has the value of these published rows, so the worker skips them, changes their payload, "+
-		"or uses another topic", nil, do("compare the worker's records with the preview of walrelay inspect; if only the topic differs, "+route))
+		do(route+"; if the worker has not used this Kafka cluster, set ROUTER_TOPIC to any value, and ignore this warning"))
+	c.reportDifference(unmatched, "no record on "+topicsOf(unmatched)+" has the key and value of these published rows, so the worker skips them, "+
+		"changes their key or payload, or uses another topic", nil,
+		do("compare the worker's records with the preview of walrelay inspect; if only the topic differs, "+route))
 }
 
 // similarTopic returns the topic whose name differs from name in little more than case, separators, or a prefix or suffix. It may return "".

@@ -4,12 +4,20 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/postgres/state"
 	"walrelay/sink/keysample"
+)
+
+// Before a cutover, this many records are read if that takes no longer than rehearsalTimeout.
+const (
+	rehearsedRecords = 10_000
+	rehearsalTimeout = 3 * time.Second
 )
 
 // checkPartitioner checks that the relay would keep existing keys on their partitions.
@@ -76,7 +84,6 @@ type recordSample struct {
 	keys map[string]*keysample.Sample // by topic
 	tail
 
-	partitions int64           // of the topics that were read
 	retainsAll map[string]bool // the topic is missing, or was read and is known not to be compacted
 
 	denied []string // topics without the Read ACL
@@ -85,19 +92,20 @@ type recordSample struct {
 
 // sampleRecords reads the topics, except for the dead-letter topic.
 func (c *cluster) sampleRecords(ctx context.Context, topics, missing []topic) *recordSample {
-	s := &recordSample{keys: make(map[string]*keysample.Sample), retainsAll: make(map[string]bool)}
+	s := &recordSample{tail: tail{read: time.Now()}, keys: make(map[string]*keysample.Sample), retainsAll: make(map[string]bool)}
 	for _, t := range missing {
 		s.retainsAll[t.name] = true
 	}
 
 	var readable []string
+	var partitions int64
 	for _, t := range topics {
 		switch {
 		case t.name == c.cfg.Relay.DeadLetterTopic:
 		case t.allows(kmsg.ACLOperationRead):
 			readable = append(readable, t.name)
 			s.keys[t.name] = keysample.New(t.partitions)
-			s.partitions += int64(t.partitions)
+			partitions += int64(t.partitions)
 			s.retainsAll[t.name] = t.configs["cleanup.policy"] == "delete"
 		default:
 			s.denied = append(s.denied, t.name)
@@ -112,5 +120,15 @@ func (c *cluster) sampleRecords(ctx context.Context, topics, missing []topic) *r
 	defer cancel()
 
 	s.tail, s.err = c.readTail(ctx, readable, keysample.Offsets, func(r *kgo.Record) { s.keys[r.Topic].Add(r) })
+	offsets := rehearsedRecords / max(partitions, 1)
+	if s.err != nil || c.history == state.Published || len(s.completeSince) == 0 || offsets <= keysample.Offsets {
+		return s
+	}
+
+	limited, cancel := context.WithTimeout(ctx, rehearsalTimeout)
+	defer cancel()
+	if longer, err := c.readTail(limited, readable, offsets, func(*kgo.Record) {}); err == nil {
+		s.tail = longer
+	}
 	return s
 }

@@ -51,6 +51,7 @@ func (d *database) route(ctx context.Context) routes {
 	unpublishable := refusals{database: d, check: "rows"}
 	var rec router.Record
 	sample := advice.Sample{Outbox: &d.outbox, Server: d.server, Router: d.router, Format: identity.Format(cfg.Format), TopicColumns: r.Columns()}
+	d.sampled = time.Now()
 	warnings, err := sample.Check(ctx, d.conn, func(row *advice.Row) {
 		if row.Record != nil {
 			d.rows = append(d.rows, d.describeRow(row))
@@ -71,7 +72,6 @@ func (d *database) route(ctx context.Context) routes {
 		}
 	})
 
-	d.sampled = time.Now()
 	d.orderChecklist(ctx, warnings)
 	for _, w := range warnings {
 		fix := []Step{do("%s", w.Fix)}

@@ -6,23 +6,14 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"time"
-
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/outbox/identity"
 	"walrelay/postgres/state"
-	"walrelay/sink/keysample"
 )
 
 const (
-	recordsCheck = "records"
-
-	// Before a cutover, this many records are read if that takes no longer than rehearsalTimeout.
-	rehearsedRecords = 10_000
-	rehearsalTimeout = 3 * time.Second
-
+	recordsCheck  = "records"
 	maxEventTypes = 30 // in one finding
 )
 
@@ -38,16 +29,6 @@ func (c *cluster) compareRecords(ctx context.Context, s *recordSample) {
 	}
 
 	m := &matcher{tail: s.tail, rows: c.rows, sampled: c.sampled, found: make(map[*sampledRow]bool), taken: make(map[*record]bool)}
-	if c.history != state.Published && len(s.completeSince) > 0 && len(c.rows) > 0 {
-		limited, cancel := context.WithTimeout(ctx, rehearsalTimeout)
-		defer cancel()
-
-		offsets := max(rehearsedRecords/s.partitions, keysample.Offsets)
-		if longer, err := c.readTail(limited, slices.Collect(maps.Keys(s.keys)), offsets, func(*kgo.Record) {}); err == nil {
-			m.tail = longer
-		}
-	}
-
 	m.pairByValue()
 	var missing []pair
 	if c.history != state.Published { // afterwards, a marked row can also be a dead letter, or have been skipped
@@ -174,7 +155,7 @@ func commonSource(pairs []pair, part func(*record) []datum) (source, bool) {
 	for _, s := range pairs[0].row.sources {
 		differs := func(p pair) bool {
 			values := part(p.record)
-			return len(values) != 1 || !slices.Contains(p.row.sources, source{s.name, values[0].hash, s.canBeKey})
+			return len(values) != 1 || !slices.Contains(p.row.sources, source{s.name, values[0].asText(), s.canBeKey})
 		}
 		if !slices.ContainsFunc(pairs, differs) {
 			return s, true
