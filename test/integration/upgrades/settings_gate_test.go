@@ -3,7 +3,6 @@ package upgrades
 import (
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -319,50 +318,4 @@ func TestFirstStartComparesThePartitioner(t *testing.T) {
 			in.await("0", pendingCount)
 		})
 	}
-}
-
-func TestAuditAfterAChangeOfTopics(t *testing.T) {
-	t.Parallel()
-	in := install(t, "RELAY_MODE=polling ROUTER_TOPIC={service}.old")
-	in.publishOne()
-	in.set("ROUTER_TOPIC={service}.new")
-	relay := in.start()
-	in.await("t", "SELECT bool_or(snapshot LIKE '%{service}.new%') FROM walrelay_state")
-	in.write()
-	in.await("0", pendingCount)
-	relay.Stop(t)
-
-	out := in.command(0, "audit")
-	fixture.Contains(t, out, "1  on Kafka", "when the topics or the format changed")
-	logcheck.Absent(t, out, "To republish")
-	logcheck.Absent(t, in.command(1, "audit", "--event-id", in.DB.Text(t, "SELECT event_id FROM outbox ORDER BY id LIMIT 1")), "replay --event-id")
-
-	in.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Order', '42', 'Created', now())")
-	fixture.Contains(t, in.command(1, "audit"), "1  MISSING", "To republish")
-
-	in.set("ROUTER_TOPIC={service}.old")
-	logcheck.Absent(t, in.command(1, "audit"), "To republish")
-	logcheck.Absent(t, in.command(1, "audit", "--event-id", in.DB.Text(t, "SELECT event_id FROM outbox WHERE payload = '2'")), "replay --event-id")
-}
-
-// Two events precede the last change by a microsecond. The first has the topic to which the relay has returned.
-func TestAuditOfThePeriodBeforeAChangeOfTopics(t *testing.T) {
-	t.Parallel()
-	in := install(t, "RELAY_MODE=polling")
-	for _, topic := range []string{"old", "new", "old"} {
-		in.set("ROUTER_TOPIC={service}." + topic)
-		in.publishOne()
-	}
-	in.DB.Exec(t, `UPDATE outbox SET created_at = (SELECT (snapshot::jsonb #>> '{changes,topics}')::timestamptz FROM walrelay_state
-		WHERE snapshot LIKE '%"changes"%') - (payload <> '3')::int * interval '1 microsecond'`)
-
-	advice := regexp.MustCompile(`use the earlier settings and --until (\S+)`).FindStringSubmatch(in.command(0, "audit"))
-	if advice == nil {
-		t.Fatal("the audit does not say how to check the earlier events")
-	}
-
-	out := in.command(0, "audit", "--until", advice[1])
-	fixture.Contains(t, out, "2  published", "1  on Kafka", "1  UNVERIFIED", "lacks 1 events from before the topics or the format changed")
-	logcheck.Absent(t, out, "To republish")
-	in.command(1, "audit", "--until", advice[1], "--strict")
 }

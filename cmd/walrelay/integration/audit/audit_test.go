@@ -23,7 +23,7 @@ func run(t *testing.T, f *fixture.Fixture, code int, args ...string) (r audit.Re
 	}
 
 	text := b.Log()
-	if err := json.Unmarshal([]byte(text[strings.Index(text, "{"):]), &r); err != nil {
+	if err := json.Unmarshal([]byte(text[strings.Index(text, "{\n"):]), &r); err != nil {
 		t.Fatalf("%v:\n%s", err, text)
 	}
 	return r

@@ -22,7 +22,7 @@ func execute(t *testing.T, f *fixture.Fixture, args ...string) (int, string) {
 func find(t *testing.T, f *fixture.Fixture, id string, want audit.EventState) (e audit.Event) {
 	t.Helper()
 	code, text := execute(t, f, "audit", "--json", "--event-id", id)
-	if err := json.Unmarshal([]byte(text[max(0, strings.Index(text, "{")):]), &e); err != nil {
+	if err := json.Unmarshal([]byte(text[max(0, strings.Index(text, "{\n")):]), &e); err != nil {
 		t.Fatalf("%v:\n%s", err, text)
 	}
 	if e.State != want || (code == 0) != (want == audit.OnKafka) {

@@ -53,9 +53,9 @@ Kafka user needs Read, Describe and DescribeConfigs on the topics. A large audit
 per event in TMPDIR, or several passes if TMPDIR is not writable.
 
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
-finish. Events that retention or compaction may have removed, or that an earlier publisher has sent
-without their id, are unverified, and fail the audit only with --strict. Duplicates and ordering do
-not affect the exit code.
+finish. Events that retention or compaction may have removed, that an earlier publisher has sent
+without their id, or that were published with other topics or another format are unverified, and fail
+the audit only with --strict. Duplicates and ordering do not affect the exit code.
 
 The audit needs about 80 MiB of memory, and the settings that the events were published with. Without
 DescribeConfigs, it cannot tell a lost record from an expired one. Without TMPDIR, it can fail above
@@ -66,6 +66,8 @@ delivers no records for 30 s, or if a former leader answers for it. It has these
     event.
   - It reports an event as missing if its topic was deleted or renamed, if its row was marked without
     being published, or if another producer's tombstone has removed its key and has expired too.
+  - It takes the time of a row's mark to find the topics and the format of that time. A row without a
+    mark is unverified if the relay has had others at any time since the row was created.
   - A row that was updated after publishing, or whose dead letter alone was corrected, is mismatched.
   - It assumes that your clocks agree within five minutes, and that a row is marked within an hour of
     being published. Otherwise it can wrongly report an event as missing.
@@ -247,9 +249,6 @@ func printAudit(w io.Writer, r *Report, program string) {
 	if r.Excluded > 0 {
 		line(r.Excluded, excludedText(r.PendingIf))
 	}
-	if !r.TopicsChanged.IsZero() {
-		fmt.Fprintf(w, "\nThese numbers cover only the events since %s, when the topics or the format changed.\n", r.TopicsChanged.Format(time.RFC3339))
-	}
 	if r.UnauditedPrefix != "" {
 		fmt.Fprintln(w, "\nThese numbers cover rows only: events written as logical messages cannot be audited.")
 	}
@@ -267,7 +266,7 @@ func printAudit(w io.Writer, r *Report, program string) {
 	if len(r.Cautions) > 0 {
 		fmt.Fprintln(w, "\nbefore you republish\n  "+strings.Join(r.Cautions, "\n  "))
 	}
-	if r.Missing > 0 && !r.otherTopics {
+	if r.Missing > 0 {
 		printRepublishing(w, r, program)
 	}
 	if r.Mismatched > 0 {

@@ -234,12 +234,6 @@ func (f *finder) search(ctx context.Context, where string) error {
 	case r.Found > 0:
 		e.State = OnKafka
 		e.Locations = []Location{a.only.found}
-	case r.Missing > 0 && e.At.Before(a.marks.rerouted):
-		e.State = Unverified
-		f.note("%s", a.marks.reroutedLimit())
-	case r.Missing > 0 && a.marks.otherTopics:
-		e.State = Unverified
-		f.note("the relay uses other topics or another format than this command, so the event may have been delivered there")
 	case r.Missing > 0:
 		e.State = Missing
 	case r.Rows == 0:

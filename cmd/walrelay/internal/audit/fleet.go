@@ -77,10 +77,9 @@ func auditFleet(cmd *cobra.Command, o Options, output auditOutput) error {
 
 // auditSummary adds up the reports of several tables.
 type auditSummary struct {
-	tables   int
-	rerouted int      // tables whose earlier events are not audited
-	total    Report   // its Limits are those of every table
-	rows     []string // one for each table with a finding
+	tables int
+	total  Report   // its Limits are those of every table
+	rows   []string // one for each table with a finding
 
 	excluded map[string]int64 // by the condition for pending rows; total.Unpublished omits them
 }
@@ -93,10 +92,6 @@ func (s *auditSummary) add(name string, r *Report) {
 	}
 
 	s.tables++
-	if !r.TopicsChanged.IsZero() {
-		s.rerouted++
-	}
-
 	t.Limits = slices.DeleteFunc(t.Limits, func(limit string) bool { return !slices.Contains(r.Limits, limit) })
 	t.add(r.Counts)
 	t.Unroutable += r.Unroutable
@@ -128,9 +123,6 @@ func (s *auditSummary) print(w io.Writer, o Options, program string) error {
 	}
 	if n := s.total.Unpublished; n > 0 {
 		fmt.Fprintf(w, "\n%s not published: pending, dead-lettered or discarded (see walrelay status)\n", printer.Count(int(n), "row"))
-	}
-	if s.rerouted > 0 {
-		fmt.Fprintf(w, "\nThe topics or the format of %s changed in this period, so only the later events are audited.\n", printer.Count(s.rerouted, "table"))
 	}
 	for _, pendingIf := range slices.Sorted(maps.Keys(s.excluded)) {
 		fmt.Fprintf(w, "\n%s %s\n", printer.Count(int(s.excluded[pendingIf]), "row"), excludedText(pendingIf))

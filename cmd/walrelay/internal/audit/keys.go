@@ -162,8 +162,8 @@ func (p *pass) countAbsent(ctx context.Context, e *keyEntry, history *keyHistory
 
 	cause := log.explainAbsence(&row, *history, p.audit.o.Until.UnixMilli(), now)
 	p.noteAbsence(e.topic, &row, cause)
-	if cause == noCause && p.audit.beforeReroute {
-		cause = earlierTopics
+	if l.rerouted {
+		cause = otherTopics
 	}
 	if cause != noCause {
 		topic.Unknown++

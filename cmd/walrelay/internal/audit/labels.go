@@ -10,6 +10,7 @@ type label struct {
 	created             int64 // created_at, or else published_at, in Unix milliseconds
 	timestamp           int64 // the earliest timestamp that the row's record can have
 	tombstone           bool
+	rerouted            bool // see marks.rerouted
 
 	recordName, payload []byte // only for Avro and Protobuf; see reencoder
 }
@@ -22,7 +23,7 @@ const noLabel labelRef = -1
 
 const (
 	labelBuffer = 8 << 20 // bytes; enough for the rows of one sorter run
-	labelHeader = 5*4 + 2*8 + 1
+	labelHeader = 5*4 + 2*8 + 2
 )
 
 // labels is an append-only store that spills to a temporary file.
@@ -50,8 +51,11 @@ func (ls *labels) add(l *label) (labelRef, error) {
 		b = order.AppendUint32(b, uint32(n))
 	}
 
-	b = append(order.AppendUint64(order.AppendUint64(b, uint64(l.created)), uint64(l.timestamp)), 0)
+	b = append(order.AppendUint64(order.AppendUint64(b, uint64(l.created)), uint64(l.timestamp)), 0, 0)
 	if l.tombstone {
+		b[len(b)-2] = 1
+	}
+	if l.rerouted {
 		b[len(b)-1] = 1
 	}
 
@@ -88,7 +92,7 @@ func (ls *labels) get(ref labelRef) (label, error) {
 
 	return label{
 		eventID: text[:rowID], rowID: text[rowID:key], key: text[key:name], recordName: text[name:payload], payload: text[payload:],
-		created: int64(order.Uint64(header[20:])), timestamp: int64(order.Uint64(header[28:])), tombstone: header[36] == 1,
+		created: int64(order.Uint64(header[20:])), timestamp: int64(order.Uint64(header[28:])), tombstone: header[36] == 1, rerouted: header[37] == 1,
 	}, nil
 }
 

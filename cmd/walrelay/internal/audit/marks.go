@@ -3,7 +3,6 @@ package audit
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"walrelay/checkpoint"
@@ -19,8 +18,7 @@ type marks struct {
 
 	changed time.Time // see state.Marking
 
-	rerouted    time.Time // when the relay began to use the audit's topics, if it had others before
-	otherTopics bool      // the last leader of some shard had other topics than the audit
+	otherTopics state.Spans // when a leader had other topics or another format than the audit
 }
 
 // decideMarks takes the audit's own setting, and those of the last leader of each shard, which are zero if unknown.
@@ -40,6 +38,19 @@ func decideMarks(own checkpoint.AfterPublish, stored []state.Settings, hasPublis
 // dates reports whether a published_at, in Unix microseconds, tells when its row was sent.
 func (m marks) dates(publishedAt int64) bool { return !m.keeps && publishedAt > m.since.UnixMicro() }
 
+// rerouted reports whether a row may have been published with other topics or another format. A row without a mark
+// can have been published at any time since its creation.
+func (m marks) rerouted(row *reader.Row) bool {
+	from := row.PublishedAt
+	if from == reader.NoTime {
+		from = row.At
+	}
+	if from == reader.NoTime {
+		from = 0
+	}
+	return m.otherTopics.Overlap(time.UnixMicro(from), time.UnixMicro(row.PublishedAt))
+}
+
 func (a *audit) readMarks(ctx context.Context, rd *reader.Reader) (marks, error) {
 	states := state.For(rd.Outbox)
 	records, err := states.ReadRecords(ctx, rd.Conn, rd.Server)
@@ -48,16 +59,13 @@ func (a *audit) readMarks(ctx context.Context, rd *reader.Reader) (marks, error)
 	}
 
 	var stored []state.Settings
-	var changes state.Changes
 	for _, r := range records {
 		stored = append(stored, r.Settings)
-		changes = changes.Latest(r.Changes)
 	}
 
 	m := decideMarks(a.o.AfterPublish, stored, rd.Server.HasPublishedAt)
-	m.otherTopics = slices.ContainsFunc(stored, states.ChangesTopics)
-	if slices.ContainsFunc(stored, func(s state.Settings) bool { return !states.ChangesTopics(s) }) { // shards differ during a rollout
-		m.rerouted = changes.Topics
+	if a.absent == nil { // a recovery must find each row with these settings, or publish it
+		m.otherTopics = states.OtherTopics(records)
 	}
 
 	m.keeps = m.keeps || a.absent != nil
@@ -90,11 +98,4 @@ func (a *audit) markedRows(rd *reader.Reader) (string, error) {
 		return "false", nil
 	}
 	return rd.MarkedRows()
-}
-
-// reroutedLimit says which events an audit with the present topics cannot find.
-func (m marks) reroutedLimit() string {
-	at := m.rerouted.UTC().Format(time.RFC3339Nano) // a rounded time would omit events
-	return "events from before " + at + " are not audited, because the topics or the format changed then: " +
-		"to audit those, use the earlier settings and --until " + at
 }

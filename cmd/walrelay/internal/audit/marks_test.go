@@ -1,10 +1,12 @@
 package audit
 
 import (
+	"reflect"
 	"testing"
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/postgres/state"
 )
 
@@ -30,8 +32,27 @@ func TestDecideMarks(t *testing.T) {
 		"outdated settings":            {own: checkpoint.Keep, stored: []state.Settings{marked(early)}, want: marks{since: early}},
 		"outdated, without the column": {own: checkpoint.Keep, stored: []state.Settings{marked(early)}, hidden: true, want: marks{keeps: true, since: early}},
 	} {
-		if got := decideMarks(c.own, c.stored, !c.hidden); got != c.want {
+		if got := decideMarks(c.own, c.stored, !c.hidden); !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+		}
+	}
+}
+
+func TestRerouted(t *testing.T) {
+	m := marks{otherTopics: state.Spans{{From: time.UnixMicro(100), Until: time.UnixMicro(200)}}}
+	for name, c := range map[string]struct {
+		created, marked int64
+		want            bool
+	}{
+		"marked before":                 {10, 20, false},
+		"marked meanwhile":              {10, 150, true},
+		"created meanwhile, sent later": {150, 250, false},
+		"no mark, created before":       {10, reader.NoTime, true},
+		"no mark, created later":        {250, reader.NoTime, false},
+		"no time":                       {reader.NoTime, reader.NoTime, true},
+	} {
+		if got := m.rerouted(&reader.Row{At: c.created, PublishedAt: c.marked}); got != c.want {
+			t.Errorf("%s: got %t", name, got)
 		}
 	}
 }

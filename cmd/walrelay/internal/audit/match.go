@@ -193,6 +193,16 @@ func (p *pass) countUnmatched(ctx context.Context, g *group, row *rowItem) error
 
 func (p *pass) countMismatch(row *rowItem, r *recordItem) error {
 	topic := &p.audit.report.Topics[row.entry.topic]
+	l, err := p.labels.get(row.entry.label)
+	if err != nil {
+		return err
+	}
+	if l.rerouted {
+		topic.Unknown++
+		topic.unknownBy[otherTopics]++
+		return p.addSuperseding(&r.entry)
+	}
+
 	topic.Mismatched++
 	example := Example{Topic: topic.Topic, Differs: p.difference(row, r), Locations: []Location{p.location(r.entry.partition, r.entry.offset)}}
 	return errors.Join(p.addExample(&p.audit.report.Examples.Mismatched, row.entry.label, example), p.addSuperseding(&r.entry))

@@ -59,7 +59,7 @@ const (
 	openTransaction
 	otherContent   // only in a recovery: the row was updated, or a failover has reused its id
 	otherPublisher // never in a recovery: a record without an event id has the row's value
-	earlierTopics  // see audit.beforeReroute
+	otherTopics    // never in a recovery: see marks.rerouted
 	causes
 )
 

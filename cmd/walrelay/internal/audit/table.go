@@ -91,11 +91,6 @@ func (a *audit) selectRows(ctx context.Context, rd *reader.Reader) (sel reader.S
 		since = a.marks.since.Add(time.Microsecond)
 	}
 
-	a.beforeReroute = !a.o.Until.After(a.marks.rerouted)
-	if a.marks.rerouted.After(since) && !a.beforeReroute {
-		since = a.marks.rerouted
-	}
-
 	at := "t." + postgres.Ident(rd.Time)
 	sel.Where = fmt.Sprintf("%s >= %s and %s < %s", at, rd.TimeLiteral(since), at, rd.TimeLiteral(a.o.Until))
 	if a.o.AggregateID != "" {
@@ -221,6 +216,8 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 	switch {
 	case s.pass.shard.index != 0:
 		// Every shard's pass scans all rows, so count unpublished and unroutable ones only in the first.
+	case row.Published && s.audit.marks.rerouted(row):
+		s.audit.report.rerouted++
 	case row.Published:
 		s.audit.report.Unroutable++
 		l := s.label(row, &router.Record{Key: s.audit.router.Key(row.Event)})
@@ -352,6 +349,7 @@ func (s *tableScan) identify(rec *router.Record) identity.Identity {
 
 func (s *tableScan) label(row *reader.Row, rec *router.Record) label {
 	l := label{eventID: row.Event.IDText, rowID: row.ID, key: rec.Key, created: row.At / 1000, tombstone: rec.Value == nil}
+	l.rerouted = s.audit.marks.rerouted(row)
 	if l.eventID == nil {
 		s.eventID = row.Event.ID.Append(s.eventID[:0])
 		l.eventID = s.eventID
