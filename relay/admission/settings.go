@@ -2,7 +2,6 @@ package admission
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"slices"
 	"sync"
@@ -69,9 +68,8 @@ type WaitError struct {
 	GuardsFor *state.Settings
 }
 
-func (e *WaitError) Error() string {
-	return fmt.Sprintf("the relay waits, because %s: %s; %s: %s", e.Differences, e.Remedy, e.Alternative(), e.Command)
-}
+// Error omits the advice, which the log and the status give once.
+func (e *WaitError) Error() string { return "the relay waits, because " + e.Differences.String() }
 
 // Alternative introduces Command.
 func (e *WaitError) Alternative() string {
@@ -85,7 +83,7 @@ func (e *WaitError) Alternative() string {
 func (g *SettingsGate) explain(d Differences, led bool) *WaitError {
 	why := &WaitError{Differences: d, Remedy: d.Correction(), Command: g.Outbox.Command("accept"), Led: led}
 	if g.Discovered {
-		why.Command = table.Program("").Command("accept")
+		why.Command = "walrelay accept"
 	}
 
 	why.Host, _ = os.Hostname() // an empty name leaves the command usable

@@ -17,7 +17,7 @@ func Program(pipeline string) string {
 
 // Command adds --pipeline to a suggested walrelay command, or to those mentioned in other advice.
 func Command(pipeline, command string) string {
-	if args, ok := strings.CutPrefix(command, "walrelay "); ok && args != "run" && !strings.HasPrefix(args, "--pipeline ") {
+	if args, ok := strings.CutPrefix(command, "walrelay "); ok && args != "run" && args != "accept" && !strings.HasPrefix(args, "--pipeline ") {
 		command = Program(pipeline) + " " + args
 	}
 	return Hints(pipeline, command)

@@ -75,7 +75,7 @@ func TestTenantsReportAWaitOnce(t *testing.T) {
 	in.set("ROUTER_TOPIC=")
 	next := in.Binary(t)
 	in.awaitLog(next, in.expand("ROUTER_TOPIC is unset instead of {svc}.{schema}"), `"command":"walrelay accept"`)
-	fixture.Contains(t, in.command(0, "accept", "--yes"), "accepted for 3 tables")
+	fixture.Contains(t, in.command(0, "accept", "--yes"), ": the same", "accepted for 3 tables")
 	publishAll()
 	next.Stop(t)
 

@@ -68,6 +68,7 @@ func run(cmd *cobra.Command, yes bool) error {
 	}
 
 	var changed []target
+	var shown admission.Differences
 	review := func(t target) (admission.Differences, error) { return t.Review(ctx) }
 	fleet.Each(ctx, targets, review, func(t target, d admission.Differences, err error) {
 		if err != nil {
@@ -79,6 +80,12 @@ func run(cmd *cobra.Command, yes bool) error {
 		}
 
 		changed = append(changed, t)
+		if slices.Equal(d, shown) {
+			fmt.Fprintf(out, "table %s of database %s: the same\n", t.Outbox.Table, t.Outbox.DatabaseName())
+			return
+		}
+
+		shown = d
 		fmt.Fprintf(out, "table %s of database %s:\n", t.Outbox.Table, t.Outbox.DatabaseName())
 		for _, one := range d {
 			fmt.Fprintln(out, "  "+printer.Escape(admission.Differences{one}.String()))
