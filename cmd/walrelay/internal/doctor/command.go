@@ -91,7 +91,7 @@ skip.`,
 	}
 
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object")
-	cmd.Flags().BoolVar(&showValues, "show-values", false, "show the first 200 bytes of the keys, payloads and headers that differ from another producer's")
+	cmd.Flags().BoolVar(&showValues, "show-values", false, "show up to 200 bytes of the keys, payloads and headers that differ")
 	return cmd
 }
 
