@@ -29,10 +29,9 @@ const (
 // It passes unless Kafka answers promptly.
 func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	p := o.Partitioner
-	named := func(variable string) bool {
-		return slices.Contains([]string{"ROUTER_TOPIC", "ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME"}, variable)
-	}
-	if slices.ContainsFunc(o.Outbox.Choices.Explicit, named) {
+	chosen := o.Outbox.Choices
+	isSet := func(name string) bool { return chosen.Variables[name] != "" }
+	if slices.Contains(chosen.Explicit, "ROUTER_TOPIC") || slices.ContainsFunc([]string{"ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME"}, isSet) {
 		return nil
 	}
 
