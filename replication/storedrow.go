@@ -65,7 +65,7 @@ func (v storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c c
 	empty := !v.large && isEmpty(v.event.Payload)
 	hadContent := !isEmpty(streamed.Payload) || streamed.Size > c.rowLimit
 	becameNull := streamed.Payload != nil && v.event.Payload == nil
-	cleared := empty && (hadContent || becameNull)
+	cleared := empty && (hadContent || (becameNull && c.habit != state.FillsIn)) // there, a draft has become a tombstone
 	switch {
 	case cleared && (v.sameXID || !c.backlog):
 		return rowCleared

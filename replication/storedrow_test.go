@@ -36,6 +36,7 @@ func TestClassifyStoredRow(t *testing.T) {
 		"NULL filled in with an object":       {tombstone, own(event("{}")), prompt, rowFilledIn},
 		"draft filled in with an empty text":  {event("{}"), own(event("")), prompt, rowFilledIn},
 		"empty text filled in with an object": {event(""), own(event("{}")), prompt, rowFilledIn},
+		"draft filled in with a tombstone":    {event("{}"), own(tombstone), reread, rowFilledIn},
 		"filled in beyond the limit":          {event("{}"), storedRow{event: tombstone, large: true, sameXID: true}, prompt, rowFilledIn},
 		"prompt savepoint":                    {event("0"), savepointOrJob(event("1")), prompt, rowFilledIn},
 		"backlog of a complete table":         {event("0"), savepointOrJob(event("1")), backlog(state.InsertsComplete), rowEditedLater},
