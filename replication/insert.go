@@ -32,7 +32,8 @@ type inputs struct {
 	discarded bool // an operator has discarded it by marking its row
 	deletes   bool // settling it would delete it
 
-	blocked settle.DeadLetterReason // why it must wait in the dead-letter table, or empty
+	blocked    settle.DeadLetterReason // why it must wait in the dead-letter table, or empty
+	unstorable bool                    // it is undecodable, and cannot wait there, so publish rejects it
 }
 
 // decision is what the stream does with a row.
@@ -55,7 +56,7 @@ func decide(f inputs) decision {
 		return skipRow
 	case f.published, f.discarded:
 		return settleRow
-	case f.blocked != "":
+	case f.blocked != "" && !f.unstorable:
 		return blockRow
 	}
 	return publishRow
@@ -84,7 +85,7 @@ func (s *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 
 	r := streamedRow{event: ev, fault: fault, at: s.txn.position}
 	s.txn.position.Ordinal++
-	known, err := s.identify(&r)
+	known, err := s.examine(&r)
 	if err != nil {
 		return err
 	}
@@ -126,43 +127,64 @@ func (s *session) warnOfZeroTime() {
 	}
 }
 
-// identify sets r.id and returns what is known about the row. It stops early for a row that needs
-// no action.
-func (s *session) identify(r *streamedRow) (f inputs, err error) {
-	begin := &s.txn.begin
-	f.settled = r.at.Before(s.resume.settled)
-	f.noEvent = r.isNoEvent()
-	if f.settled || f.noEvent {
+// examine turns r into the final row, and returns what is known about it. It reads the table only for a row that needs that.
+func (s *session) examine(r *streamedRow) (inputs, error) {
+	settled := r.at.Before(s.resume.settled)
+	if !settled && !r.isNoEvent() {
+		if err := s.identify(r); err != nil {
+			return inputs{}, err
+		}
+	}
+	if settled || r.isNoEvent() { // the table's version may be no event either
 		s.forgetSkipped(r)
-		return f, nil
+		return inputs{settled: settled, noEvent: r.isNoEvent()}, nil
 	}
 
+	known, err := s.history(r)
+	if err != nil {
+		return known, err
+	}
+
+	// A row without its keys cannot wait as a dead letter, and one without its payload would be stored as a tombstone.
+	known.unstorable = r.fault != nil && ((s.decoder.Outdated() && !r.id.IsComplete()) || errors.Is(r.fault, delivery.ErrPayloadUnknown))
+	if s.source.readsCommitted && !known.unstorable && decide(known) == publishRow { // a replay must not cost a query for each row
+		if err := s.useCommitted(r); err != nil {
+			return known, err
+		}
+	}
+
+	known.blocked = s.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
+	return known, nil
+}
+
+// identify sets r.id. If the row predates a change of the columns, it first replaces it with the table's version.
+func (s *session) identify(r *streamedRow) error {
+	begin := &s.txn.begin
 	s.window.KeepOrder(r.event)
-	table := s.decoder.RelationID()
-	if table != s.info.TableOID {
+	if s.decoder.RelationID() != s.info.TableOID {
 		s.replaced.Store(true)
 	}
 
 	if s.decoder.Outdated() {
 		if s.live() {
-			return f, delivery.ErrColumnsChanged
+			return delivery.ErrColumnsChanged
 		}
 		if err := s.lookup.refresh(r, s.ids.rowOf(r.event, begin), begin.XID); err != nil {
-			return f, err
-		}
-
-		f.noEvent = r.isNoEvent()
-		if f.noEvent {
-			s.forgetSkipped(r)
-			return f, nil
+			return err
 		}
 	}
 
 	r.id = s.ids.rowOf(r.event, begin)
-	if s.ids != nil {
+	if s.ids != nil && !r.isNoEvent() {
 		s.ids.warnIfReused(r.id, begin.FinalLSN)
 	}
+	return nil
+}
 
+// history returns what earlier sessions, polls and operators have done with the row.
+func (s *session) history(r *streamedRow) (f inputs, err error) {
+	begin := &s.txn.begin
+	table := s.decoder.RelationID()
 	f.published = s.resume.isPublished(r.id, begin.XID, r.at) || s.shared.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
 	f.discarded = s.source.next.discarded[r.id]
 	f.deletes = s.source.deletes()
@@ -174,21 +196,6 @@ func (s *session) identify(r *streamedRow) (f inputs, err error) {
 		// The overlap also knows the rows of the checkpoint record, but only in this process. Skipping one would remove it from the next record.
 		f.polled = f.polled && !s.resume.inherits(r.id, begin.XID)
 	}
-
-	if r.fault != nil && s.decoder.Outdated() && !r.id.IsComplete() { // it cannot wait as a dead letter, so publish halts at it
-		return f, err
-	}
-	if r.fault != nil && errors.Is(r.fault, delivery.ErrPayloadUnknown) { // as a blocked row, it would be stored as a tombstone
-		return f, err
-	}
-
-	if s.source.readsCommitted && err == nil && decide(f) == publishRow {
-		if err := s.useCommitted(r); err != nil {
-			return f, err
-		}
-	}
-
-	f.blocked = s.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return f, err
 }
 

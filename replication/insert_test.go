@@ -26,6 +26,8 @@ func TestDecide(t *testing.T) {
 		"discarded, with delete":            {inputs{discarded: true, deletes: true}, skipRow},
 		"discarded and listed, with delete": {inputs{discarded: true, published: true, deletes: true}, skipRow},
 		"blocked key":                       {inputs{blocked: settle.Blocked}, blockRow},
+		"blocked, but unstorable":           {inputs{blocked: settle.Blocked, unstorable: true}, publishRow},
+		"published, and unstorable":         {inputs{published: true, unstorable: true}, settleRow},
 		"paused topic":                      {inputs{blocked: settle.Paused}, blockRow},
 	} {
 		if got := decide(c.known); got != c.want {
