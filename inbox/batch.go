@@ -18,6 +18,7 @@ const (
 	// Partitions that update the same rows would otherwise spend most of their time in deadlocks.
 	failedBatchFactor = 10
 	maxBlockedKeys    = 10_000 // that a partition remembers
+	minBlockedBatch   = 10     // see batchPace.blocked
 )
 
 // batchPace decides how many events of a partition share the next transaction. A batch claims all its events
@@ -47,6 +48,12 @@ func (b *batchPace) committed(events int, took, timeout time.Duration, maxSize i
 	b.size = int(min(math.Ceil(fitting), float64(maxSize)))
 }
 
+// blocked halves the next batch. A claim reveals only one blocked key, so with many of them, a large batch would
+// roll back its first claims again and again.
+func (b *batchPace) blocked(events int) {
+	b.size = min(b.size, max(events/2, minBlockedBatch))
+}
+
 func (b *batchPace) failed(events int, took time.Duration, now time.Time) {
 	*b = batchPace{singles: events, resumeAt: now.Add(failedBatchFactor * took)}
 }
@@ -70,6 +77,7 @@ func (s *session[Tx]) handleBatch(ctx context.Context, p *partition, events []*q
 	case errors.Is(err, errServerChanged):
 		return err
 	case errors.Is(err, ErrWaits) && p.leaveOutBlocked(events, err):
+		p.pace.blocked(len(events))
 		return errBatchFailed // no handler has run, so the next batch follows at once
 	case err != nil:
 		p.pace.failed(len(events), took, time.Now())

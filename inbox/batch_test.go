@@ -275,6 +275,32 @@ func TestOnlyABlockedKeyLeavesTheBatch(t *testing.T) {
 	})
 }
 
+// Each failed claim reveals one blocked key, and rolls back the claims before it.
+func TestManyBlockedKeysWasteFewClaims(t *testing.T) {
+	const events = 500
+	env := &batchEnv{testEnv: newEnv(t), log: slog.New(slog.DiscardHandler)}
+	env.db.Exec(t, fmt.Sprintf(`SELECT inbox_set_aside('billing', 'bad' || n, 'orders', n::text, null, null, 'bug') FROM generate_series(10, %d, 10) n;
+		CREATE SEQUENCE claims; ALTER TABLE inbox ADD nr bigint DEFAULT nextval('public.claims')`, events))
+
+	var records []*kgo.Record
+	for n := 1; n <= events; n++ {
+		records = append(records, record(fmt.Sprint(n), fmt.Sprint(n)))
+	}
+	env.produce(t, records...)
+	env.run(t, batchConsumer{size: events, before: func(_ context.Context, _ execFunc, e inbox.Event) error {
+		if strings.HasPrefix(e.ID, "bad") {
+			return errBug
+		}
+		return nil
+	}})
+	env.await(t, deadLetterCount, fmt.Sprint(2*events/10))
+	env.await(t, claimCount, fmt.Sprint(events-events/10))
+	claims := env.db.Text(t, `SELECT last_value FROM claims`)
+	if env.db.Text(t, fmt.Sprintf(`SELECT (%s < %d)::text`, claims, 6*events)) != "true" {
+		t.Errorf("%d events took %s claims", events, claims)
+	}
+}
+
 // The batch has committed a3, but x1 is neither handled nor stored.
 func TestOffsetStopsAtAnEventThatWasLeftOut(t *testing.T) {
 	eachForm(t, func(t *testing.T, env *batchEnv) {
