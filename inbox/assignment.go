@@ -247,8 +247,8 @@ func (d *dispatcher) attachReceipts(request *kmsg.OffsetCommitRequest) error {
 				continue
 			}
 
-			if p.position.seeking { // the client's mark is from before the rewind
-				commit.Offset = min(commit.Offset, p.position.next)
+			if p.position.rewound && commit.Offset > p.position.next {
+				commit.Offset = p.position.next
 				commit.LeaderEpoch = -1
 			}
 			commit.Metadata = p.position.receipt.metadata(commit.Offset)

@@ -1,6 +1,8 @@
 package inbox
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"time"
 )
@@ -17,6 +19,7 @@ type checkpoint struct {
 // receipt is the metadata of a committed offset. It tells the partition's next owner what the database must have.
 type receipt struct {
 	Database string `json:"walrelay_database"` // the database's random id; empty if there is no receipt
+	Owner    string `json:"owner"`             // see ownerID
 	TopicID  string `json:"topic_id"`
 	// Committed is the offset that the receipt came with. A tool that resets the offset may preserve its metadata.
 	Committed int64 `json:"committed"`
@@ -29,6 +32,13 @@ type receipt struct {
 	First checkpoint `json:"first"`
 	// Lapsed is set while positions cannot be stored, so that Stored may be arbitrarily old.
 	Lapsed bool `json:"lapsed,omitempty"`
+}
+
+// ownerID identifies a consumer and its group, whose names could exceed Kafka's limit on metadata. A consumer that
+// inherits offsets under another name has no claims for the earlier events, and must not rewind to them.
+func ownerID(consumer, group string) string {
+	hash := sha256.Sum256([]byte(consumer + "\x00" + group))
+	return hex.EncodeToString(hash[:8])
 }
 
 // parseReceipt returns the zero value if a Consumer has not committed this offset.
@@ -58,6 +68,7 @@ type position struct {
 	waiting bool // no event may be handled until the next comparison with the database
 	stored  bool // the position has been stored during this assignment
 	seeking bool // the client has yet to return to next
+	rewound bool // an offset beyond next may be from before a rewind, and must not be committed
 	revoked bool
 }
 
@@ -67,8 +78,10 @@ type verdict int
 const (
 	inSync verdict = iota
 	rewind
+	recheck // a rewind because the server has changed, and may lack the events after the stored position
 
 	// The database is or may be behind, but the consumer continues.
+	unchecked // the policy forbids a recheck
 	committedByOther
 	otherDatabase
 	olderThanKeep
@@ -85,7 +98,7 @@ type rewindPolicy struct {
 func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, checkpoint) {
 	r := p.receipt
 	has, found := db.find(p)
-	ours := r.Database != "" && r.TopicID == p.topicID
+	ours := r.Owner == db.owner && r.TopicID == p.topicID
 	proven := ours && r.Database == db.Database
 	if proven && (!found || r.Stored == noOffset) { // a row would be from before a reset of the offset
 		has = r.First
@@ -102,10 +115,15 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 
 	lost := has.Offset < r.Stored
 	moved := r.Server != db.server && !r.Lapsed
+	expired := policy.keep > 0 && db.Now-has.At >= policy.keep.Milliseconds()
 	switch {
 	case !lost && !moved:
 		return inSync, has
-	case policy.keep > 0 && db.Now-has.At >= policy.keep.Milliseconds():
+	case !lost && (expired || policy.disabled):
+		return unchecked, has
+	case !lost:
+		return recheck, has
+	case expired:
 		return olderThanKeep, has
 	case policy.disabled:
 		return rewindDisabled, has
@@ -117,12 +135,13 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 	r := &p.receipt
 	switch {
-	case v == rewind:
+	case v == rewind || v == recheck:
 		p.next = has.Offset
 		p.seeking = true
+		p.rewound = true
 		r.Stored = min(r.Stored, has.Offset)
-	case v != inSync || r.Database != db.Database || r.TopicID != p.topicID || p.next == noOffset:
-		*r = receipt{Database: db.Database, TopicID: p.topicID, Stored: noOffset, First: checkpoint{Offset: p.next, At: db.Now}}
+	case v != inSync || r.Database != db.Database || r.Owner != db.owner || r.TopicID != p.topicID || p.next == noOffset:
+		*r = receipt{Database: db.Database, Owner: db.owner, TopicID: p.topicID, Stored: noOffset, First: checkpoint{Offset: p.next, At: db.Now}}
 		p.stored = false
 	}
 	r.Server = db.server

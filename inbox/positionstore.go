@@ -70,6 +70,7 @@ type storedPositions struct {
 	} `json:"positions"`
 
 	server string // empty if the function has failed
+	owner  string // see ownerID
 	byKey  map[positionKey]checkpoint
 }
 
@@ -82,7 +83,7 @@ func (s storedPositions) find(p *position) (checkpoint, bool) {
 
 // positions stores updates, and returns all positions of the consumer in group.
 func (in *Inbox[Tx]) positions(ctx context.Context, group string, updates ...positionUpdate) (storedPositions, error) {
-	stored := storedPositions{byKey: map[positionKey]checkpoint{}}
+	stored := storedPositions{owner: ownerID(in.consumer, group), byKey: map[positionKey]checkpoint{}}
 	argument, _ := json.Marshal(append([]positionUpdate{}, updates...)) // cannot fail for these types
 
 	var result string

@@ -12,11 +12,13 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/semaphore"
 )
 
 const (
 	refreshEvery      = time.Minute            // an idle partition's position must stay younger than Keep
 	compareRetryPause = 500 * time.Millisecond // short, because no event of a waiting partition is handled
+	positionsTimeout  = 10 * time.Second       // a connection to a lost host would otherwise stop all partitions until TCP gives up
 	logStartTimeout   = 5 * time.Second        // for which an unavailable partition can delay the polling of the others
 )
 
@@ -25,7 +27,8 @@ const (
 //
 // A partition waits for a comparison with the database when it is assigned, and when a claim finds another server.
 type rewinder[Tx any] struct {
-	inbox  *Inbox[Tx]
+	inbox  *Inbox[Tx] // without the limit on transactions
+	slots  *semaphore.Weighted
 	client *groupClient
 	queues *dispatcher
 	policy rewindPolicy
@@ -75,7 +78,7 @@ func (r *rewinder[Tx]) sync(ctx context.Context) error {
 	}
 	positions, lookupErr := r.lookUpTopics(ctx, positions)
 
-	db, err := r.inbox.positions(ctx, r.client.group)
+	db, err := r.call(ctx, "")
 	if isRefusal(err) {
 		r.queues.lapse(positions, db.server)
 	}
@@ -89,7 +92,7 @@ func (r *rewinder[Tx]) sync(ctx context.Context) error {
 		return lookupErr
 	}
 
-	_, err = r.inbox.on(db.server).positions(ctx, r.client.group, updates...)
+	_, err = r.call(ctx, db.server, updates...)
 	if isRefusal(err) {
 		r.queues.lapse(positions, db.server)
 	}
@@ -99,6 +102,21 @@ func (r *rewinder[Tx]) sync(ctx context.Context) error {
 
 	r.queues.markStored(positions, updates)
 	return lookupErr
+}
+
+// call runs inbox_positions on server, or on any if that is empty. Its timeout excludes the wait for slow handlers.
+func (r *rewinder[Tx]) call(ctx context.Context, server string, updates ...positionUpdate) (storedPositions, error) {
+	if err := r.slots.Acquire(ctx, 1); err != nil {
+		return storedPositions{}, err
+	}
+	defer r.slots.Release(1)
+
+	if !r.inbox.singleConn { // pgx closes the connection of a canceled statement
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, positionsTimeout)
+		defer cancel()
+	}
+	return r.inbox.on(server).positions(ctx, r.client.group, updates...)
 }
 
 // lookUpTopics returns those of positions whose topic id is known. Before Kafka 2.8, all ids are zero.
@@ -164,7 +182,14 @@ func (r *rewinder[Tx]) warn(err error) {
 func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 	const remedy = "if the database has lost events, stop the consumers and reset the group's offsets to a time before the first of them"
 	if partitions := findings[rewind]; partitions != nil {
-		r.log.Warn("the database is behind the consumer's offsets, as after a restore, failover or restart; rewinding to its positions", "partitions", partitions)
+		r.log.Warn("the database is behind the consumer's offsets, as after a restore or failover; rewinding to its positions", "partitions", partitions)
+	}
+	if partitions := findings[recheck]; partitions != nil {
+		r.log.Warn("the database has been restarted or replaced; rewinding to its positions, in case it lacks the last events", "partitions", partitions)
+	}
+	if partitions := findings[unchecked]; partitions != nil {
+		r.log.Warn("the database has been restarted or replaced, and may lack the last events; not rewinding because of Consumer.DisableRewind or Keep",
+			"partitions", partitions, "remedy", remedy)
 	}
 	if partitions := findings[committedByOther]; partitions != nil {
 		r.log.Warn("the database is behind offsets that a reset or another program has committed; not rewinding", "partitions", partitions, "remedy", remedy)

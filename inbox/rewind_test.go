@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -34,20 +35,27 @@ var neverCommit = kgo.AutoCommitInterval(time.Hour)
 type rewindEnv struct {
 	testEnv
 	pool      atomic.Pointer[pgxpool.Pool]
+	deadConn  atomic.Bool // the next transaction gets a connection to a host that no longer answers
 	kafka     *harness.Cluster
 	client    *kgo.Client
 	admin     *kadm.Client
 	topic     string // also the group
+	consumer  string
 	batchSize int
 	produced  int
 	log       *slog.Logger
 	output    *logOutput
 }
 
-func (env *rewindEnv) Begin(ctx context.Context) (pgx.Tx, error) { return env.pool.Load().Begin(ctx) }
+func (env *rewindEnv) Begin(ctx context.Context) (pgx.Tx, error) {
+	if env.deadConn.Swap(false) {
+		<-ctx.Done()
+	}
+	return env.pool.Load().Begin(ctx)
+}
 
 func newRewindEnv(t *testing.T, db *harness.Database, batchSize int) *rewindEnv {
-	env := &rewindEnv{kafka: harness.Kafka(t), batchSize: batchSize}
+	env := &rewindEnv{kafka: harness.Kafka(t), consumer: "billing", batchSize: batchSize}
 	env.topic = env.kafka.Topic(t, 2)
 	env.connectToKafka(t)
 	env.log, env.output = captureLog()
@@ -101,7 +109,7 @@ func (env *rewindEnv) failOver(t *testing.T, backup string) {
 }
 
 func (env *rewindEnv) run(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Opt) (stop func()) {
-	in, err := inbox.New(env, inbox.Config{Consumer: "billing"})
+	in, err := inbox.New(env, inbox.Config{Consumer: env.consumer})
 	check(t, err)
 	c.Inbox = in
 	c.BatchSize = env.batchSize
@@ -236,6 +244,48 @@ func TestLossBetweenTwoCommits(t *testing.T) {
 	env.expectLogged(t, rewinding, 1)
 }
 
+// The consumer cannot tell that nothing is lost, but must not claim the opposite.
+func TestRewindAfterAPlainRestart(t *testing.T) {
+	t.Parallel()
+	server := harness.Fresh(t, harness.NoSync())
+	rewinds := newRewindEnv(t, server.Database(t), 1)
+	disabled := newRewindEnv(t, server.Database(t), 1)
+	rewinds.run(t, inbox.Consumer[pgx.Tx]{}, neverCommit)
+	disabled.run(t, inbox.Consumer[pgx.Tx]{DisableRewind: true}, neverCommit)
+	envs := []*rewindEnv{rewinds, disabled}
+	for _, env := range slices.Repeat(envs, 2) { // the first positions may cover the first round
+		env.add(t, 20)
+		env.awaitEffects(t, "false")
+	}
+
+	check(t, server.Control().Restart(t.Context(), localdev.Fast))
+	for _, env := range envs {
+		env.add(t, 20)
+		env.awaitEffects(t, "false")
+		env.expectLogged(t, "has been restarted or replaced", 1)
+		env.expectLogged(t, "is behind", 0)
+		env.expectLogged(t, "level=ERROR", 0)
+	}
+	disabled.expectLogged(t, notRewinding, 1)
+}
+
+// The new name has neither a position nor claims, so a rewind would handle every event again.
+func TestNoRewindOfARenamedConsumer(t *testing.T) {
+	t.Parallel()
+	env := newRewindEnv(t, harness.Postgres(t).Database(t), 1)
+	stop := env.run(t, inbox.Consumer[pgx.Tx]{})
+	env.consume(t)
+	stop()
+
+	env.consumer = "invoicing"
+	env.run(t, inbox.Consumer[pgx.Tx]{})
+	env.consume(t)
+	if got := env.db.Text(t, `SELECT count(*) FROM effects`); got != "40" {
+		t.Errorf("40 events had %s effects", got)
+	}
+	env.expectLogged(t, "level=", 0)
+}
+
 // An event is dead-lettered on the new server only after the earlier ones of its key have returned.
 func TestFailoverDuringAHandler(t *testing.T) {
 	singlyAndInBatches(t, func(t *testing.T, env *rewindEnv) {
@@ -260,6 +310,19 @@ func TestFailoverDuringAHandler(t *testing.T) {
 		env.awaitEffects(t, "n >= 40 AND n % 4 = 0")
 		env.await(t, deadLetterIDs, "40 44 48 52 56")
 	})
+}
+
+// An idle consumer's next transaction compares the positions, and all partitions depend on that.
+func TestRewindAfterADeadConnection(t *testing.T) {
+	t.Parallel()
+	env := newRewindEnv(t, harness.Postgres(t).Database(t), 1)
+	backup, _ := env.lose20(t)
+
+	env.deadConn.Store(true)
+	harness.Eventually(t, "the dead connection was in use", func() bool { return !env.deadConn.Load() })
+	env.failOver(t, backup)
+	env.consume(t)
+	env.awaitEffects(t, "false")
 }
 
 // The first consumer hands over offsets that it has not stored, and the database then loses those events.
