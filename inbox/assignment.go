@@ -10,22 +10,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// assign begins the assignment of a partition, which waits until it has been compared with the database.
-func (d *dispatcher) assign(client *kgo.Client, id partitionID, start int64, r receipt) {
+// assign begins the assignment of partitions, which wait until they have been compared with the database together.
+func (d *dispatcher) assign(client *kgo.Client, starts []*position) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.assignLocked(client, id, start, r)
+
+	for _, start := range starts {
+		d.assignLocked(client, start)
+	}
 }
 
-func (d *dispatcher) assignLocked(client *kgo.Client, id partitionID, start int64, r receipt) *partition {
-	p := d.partitions[id]
+func (d *dispatcher) assignLocked(client *kgo.Client, start *position) *partition {
+	p := d.partitions[start.id]
 	if p == nil {
-		p = &partition{id: id, blocked: map[string]bool{}}
-		d.partitions[id] = p
+		p = &partition{id: start.id, blocked: map[string]bool{}}
+		d.partitions[p.id] = p
 	}
 
 	d.discardLocked(client, p)
-	p.position = &position{id: id, next: start, receipt: r, waiting: true}
+	p.position = start
+	p.position.waiting = true
 	notify(d.compareDue)
 	return p
 }
