@@ -111,6 +111,13 @@ func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 	return t.writeSettings(ctx, conn, info, s, "", t.outbox.GuardSQL("WHERE"))
 }
 
+// WriteFirstSettings is like WriteSettings, but preserves the LastLeader, which a stream stores before the first settings.
+func (t Table) WriteFirstSettings(ctx context.Context, conn *pgx.Conn, info table.Info, s Settings) error {
+	leader := fmt.Sprintf(`::jsonb || coalesce((SELECT jsonb_object_agg(key, value) FROM %s, jsonb_each(snapshot::jsonb) WHERE outbox = %s AND shard = %d
+  AND key IN ('poller', 'stored_from', 'leader', 'routing_of', 'origin_of', 'current_of')), '{}')`, t.SQLName(), postgres.Literal(t.Name()), settingsRow)
+	return t.writeSettings(ctx, conn, info, s, leader, t.outbox.GuardSQL("WHERE"))
+}
+
 // writeSettings appends suffix to the literal with the settings, and where to the query that selects it.
 func (t Table) writeSettings(ctx context.Context, conn *pgx.Conn, info table.Info, s Settings, suffix, where string) error {
 	text, err := json.Marshal(s)

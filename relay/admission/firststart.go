@@ -2,7 +2,6 @@ package admission
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"log/slog"
 	"slices"
@@ -129,20 +128,12 @@ func (t *Tables) StartPaused(ctx context.Context, conn *pgx.Conn, info table.Inf
 	return t.storeFirstSettings(ctx, conn, info)
 }
 
-// storeFirstSettings preserves the leader's name, which a stream has stored by now.
 func (t *Tables) storeFirstSettings(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	states := state.For(t.Outbox)
-	leader, err := states.ReadLastLeader(ctx, conn)
-	if err != nil && !errors.As(err, new(*json.SyntaxError)) {
-		return err
-	}
-
 	if err := t.Gate.recordSettings(ctx, conn, info, state.Settings{}, delivery.Admission{}); err != nil {
 		return err
 	}
-
 	t.Gate.unstored = false
-	return states.ReplaceLastLeader(ctx, conn, info.TableOID, state.LastLeader{}, leader)
+	return nil
 }
 
 // CheckFirstStart reports whether the first start is still to come or its trial was abandoned, and returns the error with

@@ -111,6 +111,8 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 	var err error
 	switch {
 	case reflect.DeepEqual(current, stored):
+	case stored.IsZero():
+		err = state.For(g.Outbox).WriteFirstSettings(ctx, conn, info, current)
 	case current.Matches(stored) && current.Marking == stored.Marking:
 		err = state.For(g.Outbox).AmendSettings(ctx, conn, info, current)
 	default:
