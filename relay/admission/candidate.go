@@ -98,8 +98,10 @@ func (c Candidate) Succeed(last state.Record) state.Settings {
 	s.Routing.Cluster = cmp.Or(c.Cluster, last.Routing.Cluster)
 	s.Origin = c.origin()
 
-	// A difference that has not stopped the relay was accepted. The earlier settings of a copy are those of its original.
-	s.Replace(c.Outbox.Choices.Profile, last.Now, len(c.differences(last)) > 0 || c.isCopy(last))
+	// A difference that has not stopped the relay was accepted. The earlier settings of a copy are those of its original,
+	// and any dump may be a copy.
+	final := len(c.differences(last)) > 0 || c.isCopy(last) || last.OtherSystem
+	s.Replace(c.Outbox.Choices.Profile, last.Now, final)
 
 	required := slices.Collect(maps.Keys(s.Current.Variables))
 	for _, earlier := range mayReturn(s.Earlier, last.Now) {

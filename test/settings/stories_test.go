@@ -140,6 +140,8 @@ var stories = []story{
 	{"a nightly dump behind the same host name", "deploy a; dump; start clone ROUTER_SERVICE=staging", "clone leads"},
 	{"the same, with production's fixed topic", "deploy a ROUTER_TOPIC=x; dump; start clone ROUTER_SERVICE=staging ROUTER_TOPIC=x",
 		"clone waits for DATABASE_URL"},
+	{"a dump behind the same host name loses its topics", "deploy a; dump; start clone ROUTER_TOPIC=own; deploy clone", "clone waits for ROUTER_TOPIC"},
+	{"a rollback after a restore", "deploy a; dump; start a; deploy b ROUTER_HEADERS=id; deploy a", "a leads"},
 	{"a snapshot behind the same host name", "deploy a; snapshot; start clone ROUTER_SERVICE=staging", "clone waits for ROUTER_SERVICE"},
 	{"a restore loses the service", "deploy a ROUTER_SERVICE=orders; dump; start b", "b waits for ROUTER_SERVICE"},
 	{"a tenant is copied from another",
