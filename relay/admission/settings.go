@@ -58,8 +58,8 @@ type SettingsGate struct {
 type WaitError struct {
 	Differences Differences
 	Remedy      string // how to remove the differences
+	Alternative string // introduces Command
 	Command     string // accepts them
-	Host        string // on which to run Command, unless that names it
 
 	Led   bool // another relay is the leader, and the cluster ids are not known to be equal
 	Quiet bool // the difference may yet disappear by itself
@@ -71,25 +71,19 @@ type WaitError struct {
 // Error omits the advice, which the log and the status give once.
 func (e *WaitError) Error() string { return "the relay waits, because " + e.Differences.String() }
 
-// Alternative introduces Command.
-func (e *WaitError) Alternative() string {
-	if e.Host == "" {
-		return "if the change is intended, run"
-	}
-	return "if the change is intended, run this with the settings of the relay on host " + plain.Quote(e.Host)
-}
-
 // explain names this host, because kubectl exec would choose a ready pod, which has the old settings. One command serves all tenants.
 func (g *SettingsGate) explain(d Differences, led bool) *WaitError {
-	why := &WaitError{Differences: d, Remedy: d.Correction(), Command: g.Outbox.Command("accept"), Led: led}
+	why := &WaitError{Differences: d, Remedy: d.Correction(), Alternative: "if the change is intended, run", Command: g.Outbox.Command("accept"), Led: led}
 	if g.Discovered {
 		why.Command = "walrelay accept"
 	}
 
-	why.Host, _ = os.Hostname() // an empty name leaves the command usable
-	if os.Getenv("KUBERNETES_SERVICE_HOST") != "" && why.Host != "" {
-		why.Command = "kubectl exec -it " + plain.Quote(why.Host) + " -- " + why.Command
-		why.Host = ""
+	switch host, _ := os.Hostname(); {
+	case host == "": // the command is usable without it
+	case os.Getenv("KUBERNETES_SERVICE_HOST") != "":
+		why.Command = "kubectl exec -it " + plain.Quote(host) + " -- " + why.Command
+	default:
+		why.Alternative += " this with the settings of the relay on host " + plain.Quote(host)
 	}
 
 	// Unlike the command, the variable would let a stray relay or a second service replace a running leader.
@@ -218,7 +212,7 @@ func (g *SettingsGate) openLocked() {
 	g.logged = ""
 }
 
-// closeLocked logs a reason once for all shards or tenants that share it.
+// closeLocked logs a reason once for all tenants that share it.
 func (g *SettingsGate) closeLocked(why *WaitError, grace time.Duration) error {
 	if g.Waiting() == nil {
 		g.since = time.Now()
@@ -236,7 +230,7 @@ func (g *SettingsGate) closeLocked(why *WaitError, grace time.Duration) error {
 	g.logged = reason
 	if logonce.First(g.Log, reason) {
 		g.Log.Error("not publishing: this relay waits as a standby until its settings are corrected or accepted", "reason", reason, "remedy", why.Remedy)
-		g.Log.Error(why.Alternative(), "command", why.Command)
+		g.Log.Error(why.Alternative, "command", why.Command)
 	}
 	return why
 }
@@ -266,9 +260,12 @@ func (g *SettingsGate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info
 // succeed returns what the admitted session stores in place of stored, and warns of the values that it changes.
 func (g *SettingsGate) succeed(stored state.Settings) state.Settings {
 	if d := g.candidate.compare(stored.Current); len(d) > 0 {
-		logonce.Warn(g.Log, "succeeds "+d.String(), "this relay has other settings than the last leader", "differences", d.String(),
-			"remedy", "if that is unintended, roll back, and if events have reached the wrong topics or have the wrong form, run "+
-				g.Outbox.Command("replay --since <the time of this line>"))
+		remedy := "if that is unintended, roll back, and if events have reached the wrong topics or have the wrong form, run " +
+			g.Outbox.Command("replay --since <the time of this line>")
+		if g.Discovered { // only the first tenant logs it
+			remedy += ", and the same for every other table of OUTBOX_TABLES"
+		}
+		logonce.Warn(g.Log, "succeeds "+d.String(), "this relay has other settings than the last leader", "differences", d.String(), "remedy", remedy)
 	}
 
 	last := g.admitted

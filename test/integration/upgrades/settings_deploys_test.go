@@ -82,6 +82,10 @@ func TestTenantsReportAWaitOnce(t *testing.T) {
 	if n := strings.Count(next.Log(), "ROUTER_TOPIC is unset"); n != 1 {
 		t.Errorf("the difference is logged %d times:\n%s", n, next.Log())
 	}
+
+	// Only one tenant logs a change, so its advice must cover the others.
+	in.set("ROUTER_TOPIC={svc}.{schema}")
+	in.awaitLog(in.Binary(t), otherSettings, "the same for every other table")
 }
 
 // The waiting relay has lost the limit too, and by its own settings would drop the slot of keep.
