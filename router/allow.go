@@ -29,7 +29,7 @@ func parsePatterns(s string) (patterns, []error) {
 	return all, errs
 }
 
-// Allows reports whether ROUTER_TOPIC_ALLOW permits a topic. Unlike the other methods, it is safe for concurrent use.
+// Allows reports whether ROUTER_TOPIC_ALLOW permits a topic. Unlike most other methods, it is safe for concurrent use.
 func (r *Router) Allows(topic string) bool { return r.allowed.allow(topic) }
 
 func (ps patterns) allow(topic string) bool {

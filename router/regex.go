@@ -33,6 +33,13 @@ func compileRegex(expression string) (written, whole *regexp.Regexp, err error) 
 	return written, whole, err
 }
 
+// TypeIsTopic reports whether an aggregate type can be used as the topic, because ROUTER_TOPIC_REGEX does not match it.
+// It is safe for concurrent use.
+func (r *Router) TypeIsTopic(aggregateType string) bool {
+	_, mapped := r.byEvent[mapKey{kebab(aggregateType), ""}]
+	return r.regex != nil && !r.regex.MatchString(aggregateType) && !mapped && r.Allows(aggregateType)
+}
+
 // renderMatch renders the topic with the capture groups of ROUTER_TOPIC_REGEX. An aggregate type
 // that does not match is used as the topic.
 func (r *Router) renderMatch(ev *outbox.Event, aggregate, event string) (string, error) {

@@ -89,6 +89,7 @@ func Routed(s Settings) (*table.Outbox, *router.Router, error) {
 	o.Service = r.Service()
 	o.ServiceSet = s.Router.Service != ""
 	o.Choices.Allows = r.Allows
+	o.Choices.TypeIsTopic = r.TypeIsTopic
 	return o, r, nil
 }
 

@@ -76,4 +76,6 @@ type Choices struct {
 	Accept   []string          // RELAY_ACCEPT
 	Brokers  []string          // KAFKA_BROKERS
 	Allows   func(string) bool // whether ROUTER_TOPIC_ALLOW permits a topic
+
+	TypeIsTopic func(string) bool // whether an aggregate type is used as the topic
 }

@@ -31,7 +31,7 @@ type Candidate struct {
 	Info        table.Info
 	Cluster     string // the id of its Kafka cluster, or "" if it is unknown
 	DatabaseOID uint32
-	NamedTopic  string // in a copy of the database, an allowed topic that a recent row names in its topic column
+	NamedTopic  string // in a copy of the database, an allowed topic that a recent row names in its topic column or as its aggregate type
 	Seen        Seen
 
 	// Strict disables the exemptions and RELAY_ACCEPT, because walrelay accept cannot know what a waiting relay has seen.
@@ -51,23 +51,42 @@ type Seen struct {
 // names its topic would go to the original's topic whatever the copy's template is.
 func ReadCandidate(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, found state.OwnTables, last state.Record) (Candidate, error) {
 	c := Candidate{Outbox: o, Info: info, DatabaseOID: found.Database}
-	at, path := decoder.Locate(info.Columns, o.Columns.Topic)
-	usesColumn := at >= 0 && len(path) == 0 && o.Choices.Variables["ROUTER_FORMAT"] != string(identity.Debezium)
-	if !usesColumn || !c.isClone(last) || slices.Contains(o.Choices.Accept, DatabaseVariable) {
+	if !c.isClone(last) || slices.Contains(o.Choices.Accept, DatabaseVariable) {
 		return c, nil
 	}
 
-	list := fmt.Sprintf("left(coalesce(l.%s::text, ''), 256)", postgres.Ident(o.Columns.Topic))
-	sql := "/* walrelay:named-topics */ " + o.RecentRowsSQL(info, list, namedTopicRows, namedTopicPages)
-	topics, err := postgres.Collect(postgres.Query(ctx, conn, sql), pgx.RowTo[string])
-	if err != nil {
-		return c, fmt.Errorf("read the topics of the newest rows of %s: %w", o.Table, err)
+	var err error
+	if o.Choices.Variables["ROUTER_FORMAT"] != string(identity.Debezium) {
+		c.NamedTopic, err = c.findTopic(ctx, conn, o.Columns.Topic, o.Choices.Allows)
 	}
 
-	if i := slices.IndexFunc(topics, func(topic string) bool { return topic != "" && o.Choices.Allows(topic) }); i >= 0 {
-		c.NamedTopic = topics[i]
+	const rename = "ROUTER_TOPIC_RENAME"
+	sharesUnmatched := last.Current.Value("ROUTER_TOPIC_REGEX") != "" && last.Current.Value(rename) == o.Choices.Value(rename)
+	if err != nil || c.NamedTopic != "" || !sharesUnmatched {
+		return c, err
 	}
-	return c, nil
+
+	c.NamedTopic, err = c.findTopic(ctx, conn, o.Columns.AggregateType, o.Choices.TypeIsTopic)
+	return c, err
+}
+
+// findTopic returns a value of the column in the newest rows that isTopic accepts, or "".
+func (c Candidate) findTopic(ctx context.Context, conn *pgx.Conn, column string, isTopic func(string) bool) (string, error) {
+	if at, path := decoder.Locate(c.Info.Columns, column); at < 0 || len(path) > 0 {
+		return "", nil
+	}
+
+	list := fmt.Sprintf("left(coalesce(l.%s::text, ''), 256)", postgres.Ident(column))
+	sql := "/* walrelay:named-topics */ " + c.Outbox.RecentRowsSQL(c.Info, list, namedTopicRows, namedTopicPages)
+	values, err := postgres.Collect(postgres.Query(ctx, conn, sql), pgx.RowTo[string])
+	if err != nil {
+		return "", fmt.Errorf("read the topics of the newest rows of %s: %w", c.Outbox.Table, err)
+	}
+
+	if i := slices.IndexFunc(values, func(value string) bool { return value != "" && isTopic(value) }); i >= 0 {
+		return values[i], nil
+	}
+	return "", nil
 }
 
 // Observe adds a reading of the stored settings to Seen. led is whether another relay is the leader.

@@ -189,6 +189,24 @@ func TestCloneWhoseRowsNameTheirTopic(t *testing.T) {
 	in.await("1", "SELECT count(*) FROM outbox_dead_letter")
 }
 
+// An aggregate type that ROUTER_TOPIC_REGEX does not match is the topic, whatever the service is.
+func TestCloneWithAnUnmatchedAggregateType(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling ROUTER_TOPIC_REGEX=Order")
+	in.publishOne()
+	in.restoreUnderAnotherName()
+	in.set("ROUTER_SERVICE=staging-{svc}")
+	logcheck.Absent(t, fmt.Sprint(in.Doctor(t)), "would wait")
+
+	in.DB.Exec(t, in.expand("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('{svc}.legacy', '42', 'Created')"))
+	waiting, _ := in.expectWait("rows that name the topic")
+	waiting.Stop(t)
+
+	in.set("ROUTER_TOPIC_ALLOW=staging-*")
+	in.start()
+	in.await("1", "SELECT count(*) FROM outbox_dead_letter")
+}
+
 func TestAcceptWithoutAccessToTheLocks(t *testing.T) {
 	t.Parallel()
 	in := install(t, "RELAY_MODE=polling KAFKA_BROKERS="+startCluster(t, "blue"))
