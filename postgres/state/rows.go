@@ -362,6 +362,7 @@ type Record struct {
 	Moved       bool      `json:"moved"`        // they were stored for another table or in another cluster
 	OtherSystem bool      `json:"other_system"` // they were stored in another cluster
 	Now         time.Time `json:"now"`          // on the server, if settings are stored
+	Converted   bool      `json:"-"`            // the last leader was of an earlier release
 }
 
 // owners is stored with the Settings. A release leaves the fields that it does not know in place, and replaces only the name of

@@ -89,6 +89,7 @@ func (t Table) queueRecord(ctx context.Context, b *postgres.Batch, info table.In
 		}
 		if !entry.IsZero() && (entry.Current.Variables == nil || entry.CurrentOwner != entry.Process) {
 			entry.Convert(t.outbox.Choices)
+			entry.Converted = true
 		}
 		entry.Now = entry.Now.UTC()
 		return entry.Record, nil

@@ -12,7 +12,7 @@ import (
 	"walrelay/postgres/table"
 )
 
-// Trial is the time from the first start until the first event is published.
+// Trial is the time from a shard's first start until any shard of the table has published an event.
 type Trial struct {
 	Open bool
 	Idle time.Duration // since a relay last renewed it, by the server's clock
@@ -21,7 +21,9 @@ type Trial struct {
 // QueueTrial reads the Trial. It is zero if walrelay_state is unavailable, or if an earlier release made the first start.
 func (t Table) QueueTrial(ctx context.Context, b *postgres.Batch) func() (Trial, error) {
 	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:trial-read */
-SELECT extract(epoch FROM now() - updated_at)::bigint FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL`, t.SQLName(), trialRow), t.Name())
+SELECT extract(epoch FROM now() - updated_at)::bigint FROM %[1]s s WHERE outbox = $1 AND shard = %[2]d AND NOT EXISTS (
+  SELECT FROM %[1]s ended WHERE (ended.shard, ended.table_oid, ended.system_id) = (s.shard, s.table_oid, s.system_id) AND ended.snapshot IS NULL)`,
+		t.SQLName(), trialRow), t.Name())
 	return func() (Trial, error) {
 		var seconds int64
 		err := rows.Scan(&seconds)

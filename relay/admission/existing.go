@@ -147,6 +147,10 @@ func (o Options) checkBacklog(ctx context.Context, conn *pgx.Conn, info table.In
 
 // skipSQL shows the statement that settles the pending rows l of all shards without publishing them. and narrows its condition.
 func (o Options) skipSQL(info table.Info, and string) string {
+	if filter := info.Definition.PublicationFilter; filter != "" { // the other rows may be another publisher's
+		and = " AND " + filter + and
+	}
+
 	if info.MarkSQL() == "" {
 		return postgres.ShowSQL("DELETE FROM %s l WHERE %s%s", o.Outbox.Table.SQL(), info.Model.PendingSQL("l"), and)
 	}

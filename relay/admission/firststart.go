@@ -31,6 +31,13 @@ func isAbandoned(trial state.Trial) bool { return trial.Open && trial.Idle > tri
 
 // beginStart runs at the end of Ensure. It makes the refusal of step 1 for a stream that will not apply RELAY_EXISTING_ROWS.
 func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info, trial state.Trial) error {
+	if trial.Open && t.Settings.admitted.Converted { // an earlier release neither renews a trial nor ends it when it publishes
+		if _, err := state.For(t.Outbox).RenewTrial(ctx, conn, true); err != nil {
+			return err
+		}
+		trial = state.Trial{}
+	}
+
 	t.abandoned = isAbandoned(trial) && !t.InTrial.Load()
 	t.InTrial.Store(trial.Open && !t.abandoned)
 
@@ -149,6 +156,11 @@ func (o Options) CheckFirstStart(ctx context.Context, conn *pgx.Conn, info table
 
 	trial, err := state.For(o.Outbox).QueueTrial(ctx, postgres.NewBatch(conn))()
 	if err != nil || !isAbandoned(trial) {
+		return false, err
+	}
+
+	last, err := state.For(o.Outbox).QueueRecord(ctx, postgres.NewBatch(conn), info)()
+	if err != nil || last.Converted { // see beginStart
 		return false, err
 	}
 

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -9,8 +10,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 	"walrelay/sink/keysample"
 )
@@ -39,7 +42,8 @@ func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Inf
 	search := func(list string) string {
 		return fmt.Sprintf("SELECT * FROM (%s) l WHERE marked LIMIT %d", o.Outbox.RecentRowsSQL(info, list, historyDepth, historyPages), historyRows)
 	}
-	err := sampleRows(ctx, conn, o.Outbox, info, o.Outbox.MarkedSQL(info), search, func(ev *outbox.Event, _ bool) {
+	marked := o.Outbox.MarkedSQL(info) + " AND " + cmp.Or(info.Definition.PublicationFilter, "true")
+	err := sampleRows(ctx, conn, o.Outbox, info, marked, search, func(ev *outbox.Event, _ bool) {
 		if ev != nil && ev.Topic == nil {
 			topics = p.addTopic(topics, p.Routes.Known(ev))
 		}
@@ -60,13 +64,28 @@ func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Inf
 		return nil
 	}
 
+	// A slot and some of the default topics show that the marks are the relay's own, and that walrelay_state was emptied.
+	if len(missing) < len(topics) {
+		if own, err := state.For(o.Outbox).ReadOwnTables(ctx, conn); err != nil || own.Slot {
+			return err
+		}
+	}
+	return o.missingTopicsError(missing)
+}
+
+func (o Options) missingTopicsError(missing []string) error {
+	remedy := "set ROUTER_TOPIC to the topics that the consumers read; or, to use the default topics, set ROUTER_TOPIC=" + o.Outbox.Choices.Value("ROUTER_TOPIC")
+	keepSkips := o.Outbox.AfterPublish == checkpoint.Keep && o.Existing != PublishRows
+	if o.Existing == SkipRows || keepSkips {
+		remedy = "keep the other publisher running, because the first start also skips the rows that are written until it succeeds; " + remedy
+	}
+
 	if more := len(missing) - shownTopics; more > 0 {
 		missing = append(missing[:shownTopics], fmt.Sprintf("and %d more", more))
 	}
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("another publisher has marked rows of table %s, but Kafka lacks their default topics (%s), so consumers may not get the relay's events",
 			o.Outbox.Table, strings.Join(missing, ", ")),
-		Remedy: fmt.Sprintf("set ROUTER_TOPIC to the topics that the consumers read; or, to use the default topics, set ROUTER_TOPIC=%s",
-			o.Outbox.Choices.Value("ROUTER_TOPIC")),
+		Remedy: remedy,
 	}
 }

@@ -103,10 +103,18 @@ func (to takeover) refusal(texts ...string) string {
 	return text
 }
 
+func (to takeover) doctorFailures() []fixture.Finding {
+	return slices.DeleteFunc(to.Doctor(to.t), func(f fixture.Finding) bool { return f.Status != "fail" || f.Check != "rows" })
+}
+
 func (to takeover) expectDoctorFails(texts ...string) {
 	to.t.Helper()
-	failures := slices.DeleteFunc(to.Doctor(to.t), func(f fixture.Finding) bool { return f.Status != "fail" || f.Check != "rows" })
-	fixture.Contains(to.t, fmt.Sprint(failures), texts...)
+	fixture.Contains(to.t, fmt.Sprint(to.doctorFailures()), texts...)
+}
+
+// publishOnlyOrders leaves the rows of other aggregates to another publisher.
+func (to takeover) publishOnlyOrders() {
+	to.DB.Exec(to.t, `ALTER TABLE outbox REPLICA IDENTITY FULL; ALTER PUBLICATION "`+to.Slot+`" SET TABLE outbox WHERE (aggregate_type = 'Order')`)
 }
 
 func (to takeover) runPrintedSQL(message string) {
@@ -260,13 +268,33 @@ func TestTrialIsNotAbandoned(t *testing.T) {
 				"SELECT updated_at > now() - interval '10 minutes' FROM walrelay_state WHERE shard = "+staterow.Trial)
 			r.Stop(to.t)
 		},
+		"after another shard has published": func(to takeover) {
+			to.set("RELAY_SHARDS=2")
+			to.DB.Exec(to.t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', 'b', 'created')")
+			r := to.Binary(to.t).Ready(to.t)
+			to.Settled(to.t)
+			r.Stop(to.t)
+			to.DB.Exec(to.t, ageTheState+"; "+strings.Replace(largeBacklog, "'a'", "'c'", 1)) // for the shard that has not published
+		},
+		"after a rollback": func(to takeover) {
+			to.Relay(to.t).Ready(to.t).Stop(to.t)
+			to.write(1)
+			old := fixture.Program(to.t, fixture.Release(to.t, fixture.LatestRelease), to.Environ(), "run")
+			to.Settled(to.t)
+			old.Stop(to.t)
+			to.DB.Exec(to.t, ageTheState)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			to := newTakeover(t, sink.Murmur2, "RELAY_MODE=polling")
 			first(to)
 			to.DB.Exec(t, largeBacklog)
-			to.Relay(t)
+			if failures := to.doctorFailures(); len(failures) > 0 {
+				t.Errorf("doctor fails: %v", failures)
+			}
+
+			to.Binary(t)
 			to.Settled(t)
 		})
 	}
@@ -282,7 +310,12 @@ func TestFirstStartAsksForTheEarlierPublishersTopics(t *testing.T) {
 			to.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', 'b', 'paid' FROM generate_series(1, 200)")
 
 			to.expectDoctorFails("set ROUTER_TOPIC")
-			to.refusal("another publisher has marked rows", "("+to.Service+".order.created)", "set ROUTER_TOPIC={service}.{aggregate}.{event}")
+			refusal := to.refusal("another publisher has marked rows", "("+to.Service+".order.created)", "set ROUTER_TOPIC={service}.{aggregate}.{event}")
+			skips := strings.Contains(settings, "skip") || strings.Contains(settings, "keep")
+			if strings.Contains(refusal, "also skips") != skips {
+				t.Errorf("only a start that skips rows must warn of it: %s", refusal)
+			}
+
 			left := to.DB.Text(t, "SELECT (SELECT count(*) FROM walrelay_state) || ' ' || count(*) FROM outbox WHERE published_at IS NULL")
 			if left != "0 200" {
 				t.Errorf("the numbers of state rows and of pending rows are %s", left)
@@ -314,6 +347,28 @@ func TestFirstStartNeedsNoTopic(t *testing.T) {
 			to.Relay(t).Ready(t)
 		})
 	}
+}
+
+func TestFirstStartNeedsNoTopicForFilteredRows(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "ROUTER_TOPIC=")
+	to.publishOnlyOrders()
+	to.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Mail', 'a', 'sent', now())")
+	to.Relay(t).Ready(t)
+}
+
+// The relay's marks include a row without a topic, as that of a dead letter or of a retired event type is.
+func TestEmptiedStateNeedsNoTopic(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "ROUTER_TOPIC= RELAY_MODE=wal")
+	r := to.Relay(t).Ready(t)
+	to.write(1)
+	to.Settled(t)
+	r.Stop(t)
+
+	to.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Order', 'a', 'retired', now())")
+	to.DB.Exec(t, "TRUNCATE walrelay_state")
+	to.Relay(t).Ready(t)
 }
 
 // The event is written while the relay asks Kafka for the default topic, which exists.
@@ -358,4 +413,20 @@ func TestFirstStartRefusesOvertakenRows(t *testing.T) {
 	to.runPrintedSQL(to.refusal("6 unpublished rows", "1 of them would follow newer events", "RELAY_EXISTING_ROWS=publish"))
 	to.Relay(t).Await(t, "5 unpublished rows")
 	to.expectPublished("2", "4")
+}
+
+func TestPrintedStatementMarksOnlyTheCountedRows(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "")
+	to.publishOnlyOrders()
+	to.insert(1, "now() - interval '30 days'", "NULL")
+	to.insert(2, "now()", "now()")
+	to.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, created_at, published_at)
+		SELECT 'Mail', aggregate_id, event_type, '3', created_at, published_at FROM outbox`)
+	to.write(4)
+
+	to.runPrintedSQL(to.refusal("1 of them would follow newer events"))
+	if got := to.DB.Text(t, pendingPayloads); got != "3 4" {
+		t.Errorf("%q are pending, want 3 and 4", got)
+	}
 }
