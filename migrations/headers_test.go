@@ -10,7 +10,7 @@ import (
 
 	"walrelay/outbox"
 	"walrelay/postgres"
-	"walrelay/postgres/table"
+	"walrelay/postgres/daily"
 	"walrelay/test/harness"
 )
 
@@ -58,7 +58,7 @@ func TestDefaultTableAcceptsEmptyHeaders(t *testing.T) {
 			o.Columns.Headers = `Head"ers`
 			addDay := func(days int) {
 				if c.partitioned {
-					exec(t, conn, table.NewDay(o.Table, o.Columns, time.Now().AddDate(0, 0, days)).SQL())
+					exec(t, conn, daily.NewDay(o.Table, o.Columns, time.Now().AddDate(0, 0, days)).SQL())
 				}
 			}
 			if c.existing {

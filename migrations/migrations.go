@@ -27,6 +27,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/daily"
 	"walrelay/postgres/table"
 )
 
@@ -137,8 +138,8 @@ func placeholders(o Options) []string {
 		"{{.SequenceSQL}}", sequence, "{{.SequenceLiteral}}", postgres.Literal(sequence),
 		"{{.DefaultSQL}}", pgx.Identifier{t.Schema, outbox.Suffixed(t.Name, "_default")}.Sanitize(),
 		"{{.TableLiteral}}", postgres.Literal(t.SQL()), "{{.SchemaLiteral}}", postgres.Literal(postgres.Ident(t.Schema)),
-		"{{.EventIDLiteral}}", postgres.Literal(postgres.Ident(c.EventID)), "{{.DayPrefixLiteral}}", postgres.Literal(table.DayPrefix(t.Name)),
-		"{{.Storage}}", table.DayStorage, "{{.StorageLiteral}}", postgres.Literal(table.DayStorage), "{{.DaysAhead}}", strconv.Itoa(table.DaysAhead),
+		"{{.EventIDLiteral}}", postgres.Literal(postgres.Ident(c.EventID)), "{{.DayPrefixLiteral}}", postgres.Literal(daily.Prefix(t.Name)),
+		"{{.Storage}}", daily.Storage, "{{.StorageLiteral}}", postgres.Literal(daily.Storage), "{{.DaysAhead}}", strconv.Itoa(daily.DaysAhead),
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 
 	"walrelay/outbox"
 	"walrelay/postgres"
-	"walrelay/postgres/table"
+	"walrelay/postgres/daily"
 	"walrelay/test/harness"
 )
 
@@ -177,9 +177,9 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 	now := time.Now()
 	var partition outbox.Table
 	var bound string
-	var days []table.Day
+	var days []daily.Day
 	_, err = pgx.ForEachRow(rows, []any{&partition.Schema, &partition.Name, &bound}, func() error {
-		if day, ok := table.ParseDay(o.Table, o.Columns, partition, bound); ok {
+		if day, ok := daily.ParseDay(o.Table, o.Columns, partition, bound); ok {
 			days = append(days, day)
 		} else if bound != "DEFAULT" {
 			t.Errorf("partition %s %s is not a daily partition", partition, bound)
@@ -190,14 +190,14 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 		t.Fatal(err)
 	}
 
-	first := table.NewDay(o.Table, o.Columns, now.AddDate(0, 0, -1))
-	if len(days) != table.DaysAhead+2 || days[0] != first && days[0].Start.After(first.Start) {
+	first := daily.NewDay(o.Table, o.Columns, now.AddDate(0, 0, -1))
+	if len(days) != daily.DaysAhead+2 || days[0] != first && days[0].Start.After(first.Start) {
 		t.Fatalf("%d days, the first is %+v", len(days), days[0])
 	}
 
 	// A new partition must inherit the columns and constraints that the user has added.
 	exec(t, conn, `alter table `+o.Table.SQL()+` add column size int generated always as (octet_length(payload)) stored, add check (aggregate_type <> '')`)
-	exec(t, conn, table.NewDay(o.Table, o.Columns, days[0].Start.AddDate(0, 0, -1)).SQL())
+	exec(t, conn, daily.NewDay(o.Table, o.Columns, days[0].Start.AddDate(0, 0, -1)).SQL())
 	var options int
 	if err := conn.QueryRow(t.Context(),
 		`select count(distinct (c.reloptions, t.reloptions)) from pg_inherits i join pg_class c on c.oid = i.inhrelid join pg_class t on t.oid = c.reltoastrelid
@@ -255,11 +255,11 @@ func TestPartitionsHaveTheStorageOfTheTable(t *testing.T) {
 	}
 
 	set := regexp.MustCompile(`(?m)^  [a-z.]*vacuum[a-z_]* = `).FindAllString(string(text), -1)
-	if want := strings.Count(table.DayStorage, "="); len(set) != want {
+	if want := strings.Count(daily.Storage, "="); len(set) != want {
 		t.Errorf("the plain file sets %d parameters, want %d", len(set), want)
 	}
 
-	for setting := range strings.SplitSeq(table.DayStorage, ", ") {
+	for setting := range strings.SplitSeq(daily.Storage, ", ") {
 		if !strings.Contains(string(text), setting) {
 			t.Errorf("the plain file lacks %s", setting)
 		}

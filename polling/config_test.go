@@ -1,15 +1,15 @@
 package polling
 
 import (
+	"os"
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"walrelay/internal/size"
+	"walrelay/test/harness"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
 
 func TestValidateReportsEverySetting(t *testing.T) {
 	good := Config{Interval: time.Second, BatchRows: 100, BatchBytes: size.Bytes(1 << 20), Notify: Auto}

@@ -37,11 +37,11 @@ func (s *session) pollRange(stopCtx, abortCtx context.Context) (b *batch.Batch, 
 
 // pollAboveFloor restricts the query to the ids from s.floor on.
 func (s *session) pollAboveFloor(ctx context.Context) (b *batch.Batch, more bool, err error) {
-	if err := s.outbox.MovePollFloor(ctx, s.conn.Conn, s.info, s.floor); err != nil {
+	if err := movePollFloor(ctx, s.conn.Conn, s.outbox, s.info, s.floor); err != nil {
 		return nil, false, err
 	}
 
-	if s.floor.Missed() {
+	if s.floor.missed {
 		// Whatever wrote that row may do so regularly, and only the ordinary query keeps such rows in order.
 		s.floor = nil
 		s.log.Warn("a pending row has appeared among the ids that polls skip under an old snapshot, and newer rows may have overtaken it: "+
@@ -51,9 +51,9 @@ func (s *session) pollAboveFloor(ctx context.Context) (b *batch.Batch, more bool
 		return s.poll(ctx, nil)
 	}
 
-	b, more, err = s.poll(ctx, s.floor.Filter())
+	b, more, err = s.poll(ctx, s.floor.filter())
 	if b != nil {
-		s.floor.Count(b.Len())
+		s.floor.rows += b.Len()
 	}
 
 	return b, more, err

@@ -76,7 +76,7 @@ func (s *session) awaitInserts(stopCtx, abortCtx context.Context, due, idle bool
 		}
 	}
 
-	err := source.host.Wait(stopCtx, s.floor.LimitWait(d, time.Now()))
+	err := source.host.Wait(stopCtx, s.floor.limitWait(d, time.Now()))
 	if s.notices.received.Load() {
 		source.metrics.notifications.Inc()
 	}

@@ -138,7 +138,7 @@ func (s *sources) checkUnseen(ctx context.Context, conn *pgx.Conn, info table.In
 
 	suspect := *balance
 	*balance = insertBalance{}
-	rows, pending, err := s.outbox.CountWrittenSince(ctx, conn, info, suspect.first.NextXID)
+	rows, pending, err := countWrittenSince(ctx, conn, &s.outbox, info, suspect.first.NextXID)
 	suspect.accounted = max(suspect.accounted, settled()-suspect.settled)
 	lost := suspect.unseen(rows, pending)
 	if err != nil || lost <= 0 {
@@ -163,4 +163,20 @@ func (s *sources) unseenError() error {
 	}
 	return fmt.Errorf("the application deletes rows before a poll reads them (at least %d), and those events are lost unless a slot holds them; "+
 		"the relay cannot stream, because %w", last.rows, why)
+}
+
+// countWrittenSince counts the rows that transaction xid or a later one has written, and those of them that are
+// pending. It reads the whole table, with a short timeout.
+func countWrittenSince(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, xid uint32) (rows, pending int64, err error) {
+	sql := fmt.Sprintf("SELECT count(*), count(*) FILTER (WHERE %s) FROM %s WHERE age(xmin) <= age('%d'::xid)", info.Model.PendingSQL(""), o.Table.SQL(), xid)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	err = postgres.WithShortTimeout(ctx, conn, func(tx pgx.Tx) error {
+		return tx.QueryRow(ctx, sql, pgx.QueryExecModeExec).Scan(&rows, &pending)
+	})
+	if err != nil {
+		return 0, 0, fmt.Errorf("count the new rows of %s: %w", o.Table, err)
+	}
+	return rows, pending, nil
 }

@@ -98,7 +98,7 @@ func (k *keptRows) markAll(ctx context.Context) error {
 			return err
 		}
 
-		if err := k.mark(ctx, conn, table.Located{IDs: seen}); err != nil {
+		if err := k.mark(ctx, conn, located{ids: seen}); err != nil {
 			return err
 		}
 
@@ -118,24 +118,24 @@ func (k *keptRows) markAll(ctx context.Context) error {
 // time: it misses rows that are locked or moved meanwhile, and the scans find those.
 func (k *keptRows) markPages(ctx context.Context, conn *pgx.Conn) error {
 	st := k.session
-	extent, err := st.outbox.ReadExtent(ctx, conn, st.info)
+	extent, err := readExtent(ctx, conn, st.outbox, st.info)
 	if err != nil {
 		return err
 	}
 
-	step := max(1, keptPages/max(1, extent.Relations))
-	for extent.Pages > step && k.page < extent.Pages {
-		var all []table.Located
+	step := max(1, keptPages/max(1, extent.relations))
+	for extent.pages > step && k.page < extent.pages {
+		var all []located
 		next := k.page
-		for next < extent.Pages && len(all) < keptUpdates {
-			rows := table.Located{FirstPage: next}
-			for ; next < extent.Pages && len(rows.IDs) < sweepRows; next += step {
-				ids, err := st.outbox.PendingInPages(ctx, conn, st.info, next, next+step)
+		for next < extent.pages && len(all) < keptUpdates {
+			rows := located{firstPage: next}
+			for ; next < extent.pages && len(rows.ids) < sweepRows; next += step {
+				ids, err := pendingInPages(ctx, conn, st.outbox, st.info, next, next+step)
 				if err != nil {
 					return err
 				}
-				rows.IDs = append(rows.IDs, ids...)
-				rows.EndPage = next + step
+				rows.ids = append(rows.ids, ids...)
+				rows.endPage = next + step
 			}
 
 			all = append(all, rows)
@@ -146,7 +146,7 @@ func (k *keptRows) markPages(ctx context.Context, conn *pgx.Conn) error {
 		}
 
 		k.page = next
-		k.progress.Percent = min(100, 100*next/extent.Pages)
+		k.progress.Percent = min(100, 100*next/extent.pages)
 	}
 
 	k.page = math.MaxInt64 // a retry does not read the row versions that the marks have appended
@@ -172,7 +172,7 @@ func (k *keptRows) awaitRestartLSN(ctx context.Context) error {
 }
 
 // mark marks those of the rows that the stream leaves pending, except locked ones. The rows were visible before the call.
-func (k *keptRows) mark(ctx context.Context, conn *pgx.Conn, all ...table.Located) error {
+func (k *keptRows) mark(ctx context.Context, conn *pgx.Conn, all ...located) error {
 	st := k.session
 	if err := k.awaitStream(ctx, conn); err != nil {
 		return err
@@ -188,7 +188,7 @@ func (k *keptRows) mark(ctx context.Context, conn *pgx.Conn, all ...table.Locate
 			}
 		}
 
-		marked, err := st.outbox.MarkUnlocked(ctx, conn, st.info, rows)
+		marked, err := markUnlocked(ctx, conn, st.outbox, st.info, rows)
 		if err != nil {
 			return err
 		}

@@ -145,7 +145,7 @@ func (q Query) excludingSQL(ids, secondaries string) string {
 // $1 and $4 list the published, unsettled rows to exclude; $2 and $3 limit rows and bytes.
 //
 // It takes no row locks and does not use SKIP LOCKED, which would let a later row of a key overtake
-// a locked one. It keeps no highest id, because a lower id may commit later; see table.PollFloor.
+// a locked one. It keeps no highest id, because a lower id may commit later; see pollFloor in package polling.
 //
 // The last four columns hold the backend pid, the table's fingerprint, whether the row has reached the byte
 // limit, and its number. If no row matches, the first two are returned in a row of NULLs.

@@ -20,17 +20,3 @@ func DiffersFromUTC(zone *time.Location, now time.Time) bool {
 	_, later := now.AddDate(0, 6, 0).In(zone).Zone()
 	return offset != 0 || later != 0
 }
-
-// eventAge returns how long before now an event's time lies, or 0 if it is in the future. If zone is
-// not nil, at is a timestamp without time zone. Writers store either UTC or local time in those, so
-// eventAge takes the more recent reading that is not in the future.
-func eventAge(at, now time.Time, zone *time.Location) time.Duration {
-	age := now.Sub(at)
-	if zone != nil {
-		local := now.Sub(time.Date(at.Year(), at.Month(), at.Day(), at.Hour(), at.Minute(), at.Second(), at.Nanosecond(), zone))
-		if age < 0 || local >= 0 && local < age {
-			age = local
-		}
-	}
-	return max(0, age)
-}

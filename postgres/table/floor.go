@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
+	"walrelay/postgres/finalid"
 )
 
 // Floor is an id below which a table with the HOT layout has no pending row, so that searches can
@@ -16,7 +17,7 @@ type Floor struct {
 	valid string // the epoch and condition for which the other fields hold
 	id    int64
 
-	final   finalIDs
+	final   finalid.Tracker
 	highest int64 // the highest visible id, up to the sequence's last value
 	checked int64 // where RecheckFloor continues
 }
@@ -27,7 +28,7 @@ const recheckIDs = 10_000
 // Floor returns the floor of the table, which starts at the lowest possible id.
 func (o *Outbox) Floor(info Info) *Floor {
 	if valid := info.Layout.epoch + o.PendingSQL(info); o.floor.valid != valid {
-		*o.floor = Floor{valid: valid, id: math.MinInt64, final: noFinalIDs(), checked: math.MinInt64}
+		*o.floor = Floor{valid: valid, id: math.MinInt64, final: finalid.NewTracker(), checked: math.MinInt64}
 	}
 	return o.floor
 }
@@ -63,14 +64,14 @@ func (o *Outbox) RaiseFloor(ctx context.Context, conn *pgx.Conn, info Info, keep
 		return err
 	}
 
-	for f.id < f.final.through {
+	for f.id < f.final.Through {
 		next, pending, err := o.skipPublished(ctx, conn, info, f.id, RangeRows)
 		if err != nil {
 			return err
 		}
 
-		f.id = min(next, f.final.through)
-		if pending || f.id == f.final.through {
+		f.id = min(next, f.final.Through)
+		if pending || f.id == f.final.Through {
 			break
 		}
 
@@ -108,11 +109,11 @@ SELECT least(coalesce(max(%s), $3::bigint), coalesce(pg_sequence_last_value(pg_g
 		return fmt.Errorf("list the transactions that write to %s: %w", o.Table, err)
 	}
 
-	w, err := readWriters(ctx, conn, info)
+	w, err := finalid.ReadWriters(ctx, conn, info.TableOID, info.Layout.Sequence)
 	if err != nil {
 		return fmt.Errorf("list the transactions that write to %s: %w", o.Table, err)
 	}
-	if f.final.observe(f.highest, w) {
+	if f.final.Observe(f.highest, w) {
 		f.id = math.MinInt64
 	}
 

@@ -1,6 +1,12 @@
 package table
 
-import "time"
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"walrelay/postgres"
+)
 
 // A row that is inserted as not pending is no event: the stream skips it, and no poll selects it. Some services do that
 // on purpose, so the relay only reports such rows, which it calls ignored, and keeps them from retention.
@@ -16,4 +22,21 @@ const restoredAge = 24 * time.Hour
 // A row counts as restored if its created_at is old, and so is any published_at. A late event has only the first.
 func IsOld(at, committed time.Time) bool {
 	return at.Year() > 1970 && committed.Sub(at) > restoredAge
+}
+
+// NotPendingSQL returns the condition that a row within the row filter is neither pending nor restored.
+func (o *Outbox) NotPendingSQL(info Info) string {
+	condition := fmt.Sprintf("(%s) IS NOT TRUE AND %s", info.Model.PendingSQL(""), cmp.Or(info.Definition.Filter, "true"))
+	if !info.HasColumn(o.Columns.CreatedAt) {
+		return condition
+	}
+
+	isOld := func(column string) string { // see IsOld
+		return fmt.Sprintf("%s < now() - make_interval(secs => %g)", EventTimeSQL(postgres.Ident(column)), restoredAge.Seconds())
+	}
+	restored := isOld(o.Columns.CreatedAt)
+	if info.HasColumn(o.Columns.PublishedAt) {
+		restored += fmt.Sprintf(" AND (%s IS NULL OR %s)", postgres.Ident(o.Columns.PublishedAt), isOld(o.Columns.PublishedAt))
+	}
+	return fmt.Sprintf("%s AND (%s) IS NOT TRUE", condition, restored)
 }

@@ -3,6 +3,9 @@ package table
 import (
 	"context"
 	"fmt"
+	"math"
+
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
 )
@@ -17,7 +20,7 @@ type Layout struct {
 	// ids from an ordered sequence.
 	HOT bool
 
-	sequence uint32 // see orderedSequenceSQL; 0 if there is none
+	Sequence uint32 // see orderedSequenceSQL; 0 if there is none
 	epoch    string // changes if the server restarts or the table is truncated or replaced
 }
 
@@ -50,14 +53,14 @@ FROM (SELECT) one LEFT JOIN pg_class t ON t.oid = $1::oid LEFT JOIN pg_attribute
 
 	return func() (l Layout, err error) {
 		var indexed bool
-		err = rows.Scan(&l.OrderedIDs, &indexed, &l.Large, &l.HOT, &l.sequence, &l.epoch)
+		err = rows.Scan(&l.OrderedIDs, &indexed, &l.Large, &l.HOT, &l.Sequence, &l.epoch)
 		if err != nil {
 			return l, fmt.Errorf("read the indexes and storage parameters of %s: %w", o.Table, err)
 		}
 
 		l.Unindexed = l.OrderedIDs && !indexed && o.marksRows()
 		l.Large = l.Large && l.Unindexed
-		l.HOT = l.HOT && l.Unindexed && l.sequence != 0
+		l.HOT = l.HOT && l.Unindexed && l.Sequence != 0
 		return l, nil
 	}
 }
@@ -83,4 +86,27 @@ func (o *Outbox) BacklogSQL(info Info) string {
   WHERE NOT EXISTS (SELECT FROM (SELECT %[3]s FROM %[2]s WHERE %[1]s <= walrelay_tail.start `+
 		`ORDER BY %[1]s DESC LIMIT %[5]d) probe (pending) WHERE pending) LIMIT 1)`,
 		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(info), tailIDs, probeRows)
+}
+
+// AllowsPollFloor reports whether polls use an index on pending rows, and rows become pending in the order of their ids.
+// With a status column or row-level security, rows become pending after their insert in normal operation.
+func (info Info) AllowsPollFloor() bool {
+	l := info.Layout
+	return l.Sequence != 0 && l.OrderedIDs && !l.Unindexed && info.Model.OrderedByID() && len(info.Model.pending) == 0 && !info.RowSecurity
+}
+
+// SequenceState describes Layout.Sequence. Its Filenode is 0 if that is no longer the table's ordered sequence.
+type SequenceState struct {
+	Filenode uint32
+	Last     int64
+}
+
+// ReadSequence returns the present state of Layout.Sequence.
+func (o *Outbox) ReadSequence(ctx context.Context, conn *pgx.Conn, info Info) (s SequenceState, err error) {
+	err = postgres.Query(ctx, conn, `/* walrelay:last-id */
+SELECT coalesce(q.relfilenode, 0), coalesce(pg_sequence_last_value(q.oid), $4::bigint)
+FROM (SELECT) one LEFT JOIN pg_class q ON q.oid = $3::oid AND q.oid = (
+  SELECT `+orderedSequenceSQL+` FROM pg_class t JOIN pg_attribute id ON id.attrelid = t.oid AND id.attname = $2 WHERE t.oid = $1::oid)`,
+		info.TableOID, o.Columns.ID, info.Layout.Sequence, int64(math.MinInt64)).Scan(&s.Filenode, &s.Last)
+	return s, err
 }

@@ -27,7 +27,7 @@ func (o *Outbox) markRemedy(ctx context.Context, conn *pgx.Conn, info Info) stri
 	}
 
 	remedy := "set OUTBOX_COLUMN_PUBLISHED_AT to an existing column"
-	if times, err := o.timestampColumns(ctx, conn, info); err == nil && len(times) > 0 {
+	if times, err := o.TimestampColumns(ctx, conn, info); err == nil && len(times) > 0 {
 		remedy = fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published", strings.Join(times, " or ="))
 	}
 
@@ -52,7 +52,7 @@ func (o *Outbox) CheckDroppedMark(ctx context.Context, conn *pgx.Conn, info Info
 	}
 
 	renamed := "if it was renamed, use its new name in the settings"
-	if times, err := o.timestampColumns(ctx, conn, info); err == nil && len(times) > 0 && column == o.Columns.PublishedAt {
+	if times, err := o.TimestampColumns(ctx, conn, info); err == nil && len(times) > 0 && column == o.Columns.PublishedAt {
 		renamed += ", such as OUTBOX_COLUMN_PUBLISHED_AT=" + strings.Join(times, " or =")
 	}
 

@@ -2,6 +2,7 @@ package table
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -46,4 +47,15 @@ func (m Model) PublishedStateSQL(row string) string {
 
 func hasStatusColumn(columns []rowstatus.Column, name string) bool {
 	return slices.ContainsFunc(columns, func(c rowstatus.Column) bool { return c.Name == name })
+}
+
+// MarkedSQL returns the SQL condition that row l shows that it was published. A draft or a zero time does not.
+func (o *Outbox) MarkedSQL(info Info) string {
+	marked := "false"
+	if info.HasPublishedAt {
+		marked = "l." + postgres.Ident(o.Columns.PublishedAt) + " > '1971-01-01'"
+	}
+
+	m := info.Model
+	return fmt.Sprintf("(%s) IS NOT TRUE AND %s AND %s", m.PendingSQL("l"), cmp.Or(m.PublishedStateSQL("l"), marked), m.OwnSQL("l"))
 }

@@ -16,14 +16,14 @@ const maxPageRows = 291
 // Only indexed integer ids show which rows are the newest. Otherwise the query searches the given number of
 // pages, unless it would have to do that in every partition.
 func (o *Outbox) RecentRowsSQL(info Info, list string, rows, pages int) string {
-	if o.idsShowNewest(info) || (info.Layout.OrderedIDs && info.Kind == "p") {
+	if o.IDsShowNewest(info) || (info.Layout.OrderedIDs && info.Kind == "p") {
 		return fmt.Sprintf("SELECT %s FROM %s l ORDER BY l.%s DESC LIMIT %d", list, o.Table.SQL(), postgres.Ident(o.Columns.ID), rows)
 	}
 	return o.lastPagesSQL(info, list, rows, pages)
 }
 
-// idsShowNewest is false if published rows are deleted, because the search for the highest ids can visit all of them.
-func (o *Outbox) idsShowNewest(info Info) bool {
+// IDsShowNewest is false if published rows are deleted, because the search for the highest ids can visit all of them.
+func (o *Outbox) IDsShowNewest(info Info) bool {
 	return info.Layout.OrderedIDs && info.Model.HasIntegerID() && o.AfterPublish != checkpoint.Delete
 }
 
@@ -37,11 +37,11 @@ func (o *Outbox) lastPagesSQL(info Info, list string, rows, pages int) string {
   SELECT *, xmin, xmax, cmin, ctid, ctid AS walrelay_ctid FROM %s WHERE tableoid = (SELECT part FROM walrelay_tail)
     AND ctid >= (SELECT format('(%%s,0)', greatest(0, pages - %d))::tid FROM walrelay_tail)
     AND ctid < (SELECT format('(%%s,0)', pages)::tid FROM walrelay_tail) LIMIT %d) l
-  ORDER BY %s LIMIT %d`, list, TreeSQL(fmt.Sprintf("%d::oid", info.TableOID)), o.Table.SQL(), pages, pages*maxPageRows, o.newestFirstSQL(info), rows)
+  ORDER BY %s LIMIT %d`, list, TreeSQL(fmt.Sprintf("%d::oid", info.TableOID)), o.Table.SQL(), pages, pages*maxPageRows, o.NewestFirstSQL(info), rows)
 }
 
-// newestFirstSQL returns the sort keys for rows l that have their ctid as walrelay_ctid.
-func (o *Outbox) newestFirstSQL(info Info) string {
+// NewestFirstSQL returns the sort keys for rows l that have their ctid as walrelay_ctid.
+func (o *Outbox) NewestFirstSQL(info Info) string {
 	if info.HasColumn(o.Columns.CreatedAt) {
 		return "l." + postgres.Ident(o.Columns.CreatedAt) + " DESC NULLS LAST, l.walrelay_ctid DESC"
 	}

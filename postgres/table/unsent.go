@@ -90,6 +90,17 @@ func (u Unsent) Without(other Unsent) Unsent {
 	return u
 }
 
+// Around widens a result of UnsentRow to the rows like it that were published within the margin.
+func (u Unsent) Around(margin time.Duration) (like Unsent) {
+	for _, r := range u.Ranges {
+		like.Ranges = append(like.Ranges, [2]int64{max(r[0]-margin.Microseconds(), zeroTimeEnd), r[1] + margin.Microseconds()})
+	}
+	if u.Delay > 0 { // the writer reads the clock twice, so the other rows can have any delay
+		like.Delay = unknownDelay
+	}
+	return like
+}
+
 func joinClosest(ranges [][2]int64) [][2]int64 {
 	gap := func(i int) int64 { return ranges[i][0] - ranges[i-1][1] }
 	closest := 1
@@ -128,6 +139,14 @@ func (o *Outbox) UnsentSQL(info Info, u Unsent) string {
 // timeText returns a value for either type of timestamp, because the one without a time zone ignores the offset.
 func timeText(microseconds int64) string {
 	return time.UnixMicro(microseconds).UTC().Format(`"2006-01-02 15:04:05.999999+00"`)
+}
+
+// UnsentTimeSQL returns a column as a time of Unsent. It is NULL for infinity, and if the table lacks the column.
+func (info Info) UnsentTimeSQL(column string) string {
+	if !info.HasColumn(column) {
+		return "NULL::bigint"
+	}
+	return fmt.Sprintf("CASE WHEN %s < 'infinity' THEN greatest(%s, %d)::bigint END", postgres.Ident(column), microsecondsSQL(column), zeroTimeEnd)
 }
 
 // microsecondsSQL converts a column to the times of Unsent.

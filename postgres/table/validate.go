@@ -103,9 +103,9 @@ func (o *Outbox) CheckStreamable(info Info) error {
 	}
 }
 
-// timestampColumns returns the unmapped, nullable timestamp columns without a default. Another
+// TimestampColumns returns the unmapped, nullable timestamp columns without a default. Another
 // publisher may use one of them to mark rows.
-func (o *Outbox) timestampColumns(ctx context.Context, conn *pgx.Conn, info Info) ([]string, error) {
+func (o *Outbox) TimestampColumns(ctx context.Context, conn *pgx.Conn, info Info) ([]string, error) {
 	rows := postgres.Prepared(ctx, conn, `/* walrelay:times */
 SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND NOT attnotnull AND NOT atthasdef
   AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype) AND attname NOT IN ($2, $3) ORDER BY attnum`,

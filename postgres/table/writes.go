@@ -39,19 +39,3 @@ WHERE relid = ANY ($1::oid || ARRAY(SELECT relid::oid FROM pg_partition_tree($1:
 	}
 	return w, nil
 }
-
-// CountWrittenSince counts the rows that transaction xid or a later one has written, and those of them that are
-// pending. It reads the whole table, with a short timeout.
-func (o *Outbox) CountWrittenSince(ctx context.Context, conn *pgx.Conn, info Info, xid uint32) (rows, pending int64, err error) {
-	sql := fmt.Sprintf("SELECT count(*), count(*) FILTER (WHERE %s) FROM %s WHERE age(xmin) <= age('%d'::xid)", info.Model.PendingSQL(""), o.Table.SQL(), xid)
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	err = postgres.WithShortTimeout(ctx, conn, func(tx pgx.Tx) error {
-		return tx.QueryRow(ctx, sql, pgx.QueryExecModeExec).Scan(&rows, &pending)
-	})
-	if err != nil {
-		return 0, 0, fmt.Errorf("count the new rows of %s: %w", o.Table, err)
-	}
-	return rows, pending, nil
-}

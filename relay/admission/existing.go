@@ -34,7 +34,7 @@ const (
 func (o Options) applyExisting(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	checkTopics := func() error { return o.checkTopics(ctx, conn, info) }
 	if o.Existing == SkipRows {
-		return o.Outbox.SkipPending(ctx, conn, info, o.Log, checkTopics)
+		return skipPending(ctx, conn, o.Outbox, info, o.Log, checkTopics)
 	}
 
 	b, err := o.readBacklog(ctx, conn, info)
@@ -94,7 +94,7 @@ type backlog struct {
 func (o Options) readBacklog(ctx context.Context, conn *pgx.Conn, info table.Info) (b backlog, err error) {
 	b.history = "no relay has run on it before"
 	b.skip = "set RELAY_EXISTING_ROWS=skip to mark them as published without sending them"
-	b.rows, b.age, err = o.Outbox.CountPending(ctx, conn, info, maxAutoRows+1)
+	b.rows, b.age, err = countPending(ctx, conn, o.Outbox, info, maxAutoRows+1)
 	return b, err
 }
 
@@ -117,7 +117,7 @@ func (o Options) checkBacklog(ctx context.Context, conn *pgx.Conn, info table.In
 	}
 
 	situation := fmt.Sprintf("table %s holds %s (%s), %s", o.Outbox.Table, table.FormatPending(b.rows, false), b.age, b.history)
-	column, sent, err := o.Outbox.CountSentElsewhere(ctx, conn, info, maxAutoRows)
+	column, sent, err := countSentElsewhere(ctx, conn, o.Outbox, info, maxAutoRows)
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (o Options) checkBacklog(ctx context.Context, conn *pgx.Conn, info table.In
 		}
 	}
 
-	overtaken, err := o.Outbox.CountOvertaken(ctx, conn, info)
+	overtaken, err := countOvertaken(ctx, conn, o.Outbox, info)
 	if postgres.IsRefused(conn, err) && !postgres.IsLockTimeout(err) { // a table that is too large to search must still start
 		o.Log.Warn("cannot check whether existing rows would follow newer events of their keys", "error", err)
 		return nil
@@ -141,7 +141,7 @@ func (o Options) checkBacklog(ctx context.Context, conn *pgx.Conn, info table.In
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("%s, and %d of them would follow newer events: their keys have published rows that were created over an hour later",
 			situation, overtaken),
-		Remedy: "set RELAY_EXISTING_ROWS=publish to publish them all, or leave out just those rows with" + o.skipSQL(info, " AND "+o.Outbox.OvertakenSQL(info)),
+		Remedy: "set RELAY_EXISTING_ROWS=publish to publish them all, or leave out just those rows with" + o.skipSQL(info, " AND "+overtakenSQL(o.Outbox, info)),
 	}
 }
 
@@ -168,7 +168,7 @@ func (o Options) Unknown(ctx context.Context, conn *pgx.Conn, info table.Info, r
 		return true, false, o.Outbox.CheckInitialSnapshot(ctx, conn, info)
 	}
 
-	n, age, err := o.Outbox.CountPending(ctx, conn, info, maxAutoRows+1)
+	n, age, err := countPending(ctx, conn, o.Outbox, info, maxAutoRows+1)
 	if err != nil {
 		return false, false, err
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
+	"walrelay/postgres/daily"
 	"walrelay/postgres/table"
 )
 
@@ -44,7 +45,7 @@ func CheckPartitions(ctx context.Context, conn *pgx.Conn, o table.Outbox) error 
 		}
 		return &postgres.FatalError{Remedy: remedy,
 			Reason: fmt.Sprintf("table %s has only its default partition, so the relay creates no daily ones, and deletes old rows individually", o.Table)}
-	case l.largeDefault && ahead < table.DaysAhead-1: // one is missing for a moment after midnight
+	case l.largeDefault && ahead < daily.DaysAhead-1: // one is missing for a moment after midnight
 		return largeDefaultError(l, missing, nil)
 	}
 	return nil

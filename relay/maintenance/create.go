@@ -8,17 +8,17 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
+	"walrelay/postgres/daily"
 	"walrelay/postgres/searchpath"
-	"walrelay/postgres/table"
 )
 
 // minDaysAhead is the number of future daily partitions below which the relay warns.
 const minDaysAhead = 2
 
-// create creates the missing partitions for today and the next table.DaysAhead days.
+// create creates the missing partitions for today and the next daily.DaysAhead days.
 func (p *partitions) create(ctx context.Context, conn *pgx.Conn, l *layout) error {
-	for n := 0; n <= table.DaysAhead; n++ {
-		day := table.NewDay(p.outbox.Table, p.outbox.Columns, l.now.AddDate(0, 0, n))
+	for n := 0; n <= daily.DaysAhead; n++ {
+		day := daily.NewDay(p.outbox.Table, p.outbox.Columns, l.now.AddDate(0, 0, n))
 		name := day.Table.Name
 		if _, exists := l.days[name]; exists || p.covered[name] || p.refused[name] {
 			continue
@@ -58,7 +58,7 @@ func (p *partitions) create(ctx context.Context, conn *pgx.Conn, l *layout) erro
 	return nil
 }
 
-func (p *partitions) explainCreateTimeout(l *layout, day table.Day, err error) error {
+func (p *partitions) explainCreateTimeout(l *layout, day daily.Day, err error) error {
 	switch {
 	case postgres.IsLockTimeout(err):
 		return p.inUseError("create partition "+day.Table.String(), err)
@@ -68,7 +68,7 @@ func (p *partitions) explainCreateTimeout(l *layout, day table.Day, err error) e
 	return fmt.Errorf("create partition %s: %w", day.Table, err)
 }
 
-func largeDefaultError(l *layout, day table.Day, err error) error {
+func largeDefaultError(l *layout, day daily.Day, err error) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("creating partition %s requires reading the whole default partition %s, which is too large for the %s that writers may wait",
 			day.Table, l.defaultPartition, lockTimeout),
@@ -85,9 +85,9 @@ func largeDefaultRemedy(l *layout) string {
 }
 
 // daysAhead returns the number of consecutive future days that have a partition, and the first that has none.
-func (p *partitions) daysAhead(l *layout) (n int, missing table.Day) {
-	for ; n < table.DaysAhead; n++ {
-		missing = table.NewDay(p.outbox.Table, p.outbox.Columns, l.now.AddDate(0, 0, n+1))
+func (p *partitions) daysAhead(l *layout) (n int, missing daily.Day) {
+	for ; n < daily.DaysAhead; n++ {
+		missing = daily.NewDay(p.outbox.Table, p.outbox.Columns, l.now.AddDate(0, 0, n+1))
 		if _, exists := l.days[missing.Table.Name]; !exists && !p.covered[missing.Table.Name] {
 			break
 		}

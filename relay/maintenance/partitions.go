@@ -12,6 +12,7 @@ import (
 
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/daily"
 	"walrelay/postgres/table"
 )
 
@@ -118,12 +119,12 @@ WHERE i.inhparent = $1 AND NOT i.inhdetachpending`, l.oid)
 	var pages int
 	var plain bool
 	err = rows.ForEach([]any{&found.oid, &found.table.Schema, &found.table.Name, &bound, &pages, &plain}, func() error {
-		day, daily := table.ParseDay(p.outbox.Table, p.outbox.Columns, found.table, bound)
+		day, isDay := daily.ParseDay(p.outbox.Table, p.outbox.Columns, found.table, bound)
 		switch {
 		case plain && bound == "DEFAULT":
 			l.defaultPartition = new(found.table)
 			l.largeDefault = pages >= largeDefaultPages
-		case plain && daily:
+		case plain && isDay:
 			found.end = day.Start.AddDate(0, 0, 1)
 			l.days[found.table.Name] = found
 		default:

@@ -18,6 +18,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/daily"
 	"walrelay/postgres/table"
 	"walrelay/test/harness"
 	"walrelay/test/storetest"
@@ -25,15 +26,15 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
 
-// daily is an outbox with a status column, a DEFAULT partition and one expired partition.
-type daily struct {
+// dailyTable is an outbox with a status column, a DEFAULT partition and one expired partition.
+type dailyTable struct {
 	*retention
 	db   *harness.Database
 	conn *pgx.Conn
-	old  table.Day
+	old  daily.Day
 }
 
-func newDaily(t *testing.T) *daily {
+func newDaily(t *testing.T) *dailyTable {
 	db := harness.Postgres(t).Database(t)
 	db.Exec(t, `CREATE TABLE outbox (id bigserial, event_id uuid, status text, created_at timestamptz DEFAULT now(), published_at timestamptz,
 			PRIMARY KEY (id, created_at)) PARTITION BY RANGE (created_at);
@@ -48,7 +49,7 @@ func newDaily(t *testing.T) *daily {
 	box.Pending = "status=NEW"
 	box.Published = "status=SENT"
 
-	d := &daily{db: db, conn: db.Connect(t), old: table.NewDay(box.Table, box.Columns, time.Now().AddDate(0, 0, -5))}
+	d := &dailyTable{db: db, conn: db.Connect(t), old: daily.NewDay(box.Table, box.Columns, time.Now().AddDate(0, 0, -5))}
 	d.retention = newRetention(Options{Outbox: box, Retention: 24 * time.Hour, IsLeader: func() bool { return true },
 		Registry: prometheus.NewRegistry(), Log: slog.New(slog.DiscardHandler)})
 	db.Exec(t, d.old.SQL()+"; ALTER TABLE "+d.old.Table.SQL()+" SET (autovacuum_enabled = false)")
@@ -56,13 +57,13 @@ func newDaily(t *testing.T) *daily {
 }
 
 // insertSQL adds n rows to the expired partition.
-func (d *daily) insertSQL(n int, status string) string {
+func (d *dailyTable) insertSQL(n int, status string) string {
 	return fmt.Sprintf("INSERT INTO outbox (status, created_at, published_at) SELECT '%s', '%[2]s', '%[2]s' FROM generate_series(1, %d)",
 		status, d.old.Start.Format(time.RFC3339), n)
 }
 
 // prepare starts a round, without creating partitions.
-func (d *daily) prepare(t *testing.T) (*layout, partition) {
+func (d *dailyTable) prepare(t *testing.T) (*layout, partition) {
 	t.Helper()
 	storetest.Must(t, d.retention.prepare(t.Context(), d.conn))
 	d.partitions.rows = d.rows
@@ -83,7 +84,7 @@ func (d *daily) prepare(t *testing.T) (*layout, partition) {
 }
 
 // rowsRead runs f in a transaction that it rolls back, and returns how many rows of the partition f has read.
-func (d *daily) rowsRead(t *testing.T, day partition, f func()) int {
+func (d *dailyTable) rowsRead(t *testing.T, day partition, f func()) int {
 	t.Helper()
 	tx, err := d.conn.Begin(t.Context())
 	if err != nil {
@@ -111,7 +112,7 @@ func (d *daily) rowsRead(t *testing.T, day partition, f func()) int {
 }
 
 // dropLocked repeats the drop if a busy machine makes it time out.
-func (d *daily) dropLocked(t *testing.T, l *layout, day partition, recheck string) bool {
+func (d *dailyTable) dropLocked(t *testing.T, l *layout, day partition, recheck string) bool {
 	t.Helper()
 	for attempt := 0; ; attempt++ {
 		removed, err := d.partitions.dropLocked(t.Context(), d.conn, l, day, recheck)
@@ -247,7 +248,7 @@ func TestKeptPartitionIsScannedOnce(t *testing.T) {
 // While a transaction blocks the drop, the partition is not scanned again. Once it has ended, its changes are seen.
 func TestBlockedDropScansAgain(t *testing.T) {
 	d := newDaily(t)
-	d.db.Exec(t, d.insertSQL(largeRows, "SENT")+"; ANALYZE outbox; "+table.NewDay(d.outbox.Table, d.outbox.Columns, time.Now()).SQL())
+	d.db.Exec(t, d.insertSQL(largeRows, "SENT")+"; ANALYZE outbox; "+daily.NewDay(d.outbox.Table, d.outbox.Columns, time.Now()).SQL())
 	l, day := d.prepare(t)
 
 	blocker, err := d.db.Connect(t).Begin(t.Context())
@@ -417,7 +418,7 @@ func TestLargeDefaultPartition(t *testing.T) {
 
 	expect("still has the constraint")
 	d.db.Exec(t, last)
-	if l, _ := d.prepare(t); len(l.days) <= table.DaysAhead {
+	if l, _ := d.prepare(t); len(l.days) <= daily.DaysAhead {
 		t.Errorf("the relay recognizes %d daily partitions", len(l.days))
 	}
 	expect("<nil>")

@@ -9,7 +9,7 @@ import (
 	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/state"
-	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 const (
@@ -44,7 +44,7 @@ func (s *sample) slotWithin(limit time.Duration) bool {
 // setDrained records that no row is pending.
 func (smp *sampler) setDrained(s *sample) {
 	s.setBacklog(waiting{}, true, true)
-	smp.backlog.observe(s.At, table.Head{}, table.ServerCheckpoint{})
+	smp.backlog.observe(s.At, probe.Head{}, probe.ServerCheckpoint{})
 	smp.firstFor("", s.At)
 	smp.count.next = time.Time{}
 }
@@ -61,12 +61,12 @@ func (smp *sampler) measureBacklog(ctx context.Context, s *sample, snap Snapshot
 
 	switch {
 	case f.source == inTable:
-		rows := table.Backlog{Skip: snap.Progress.Counts.Unsettled}
+		rows := probe.Backlog{Skip: snap.Progress.Counts.Unsettled}
 		if spare {
 			rows.FromID = smp.tailID
 		}
 		if smp.keeps(s) { // published rows look pending too, so count from the oldest unacknowledged one
-			rows = table.Backlog{FromID: snap.OldestRow.ID()}
+			rows = probe.Backlog{FromID: snap.OldestRow.ID()}
 		}
 
 		f.partial = smp.server.Layout.Unindexed || spare
@@ -127,17 +127,17 @@ func (smp *sampler) sourceOf(s *sample, snap Snapshot, spare bool) lagSource {
 }
 
 // queryBacklog adds the pending rows to f. It takes the age from the first rows alone, so that it is known however many follow.
-func (smp *sampler) queryBacklog(ctx context.Context, s *sample, rows table.Backlog, f *lagInputs) error {
-	head, err := smp.outbox.ReadHead(ctx, smp.conn, smp.server, rows)
+func (smp *sampler) queryBacklog(ctx context.Context, s *sample, rows probe.Backlog, f *lagInputs) error {
+	head, err := probe.ReadHead(ctx, smp.conn, &smp.outbox, smp.server, rows)
 	if err != nil {
 		f.source = unreadable
 		return smp.tolerate(s, backlogAge, err)
 	}
 
 	readAt := time.Now()
-	var checkpoint table.ServerCheckpoint
+	var checkpoint probe.ServerCheckpoint
 	if head.Rows > 0 && !smp.backlog.watched(readAt) {
-		checkpoint, err = table.ReadServerCheckpoint(ctx, smp.conn)
+		checkpoint, err = probe.ReadServerCheckpoint(ctx, smp.conn)
 		if err != nil && !postgres.IsRefused(smp.conn, err) { // the clock works without it
 			return err
 		}
@@ -164,7 +164,7 @@ func (smp *sampler) queryBacklog(ctx context.Context, s *sample, rows table.Back
 }
 
 // countBacklog updates smp.count if that is due. The count has its own pace, so that its cost does not delay the age.
-func (smp *sampler) countBacklog(ctx context.Context, s *sample, rows table.Backlog) error {
+func (smp *sampler) countBacklog(ctx context.Context, s *sample, rows probe.Backlog) error {
 	c := &smp.count
 	if s.At.Before(c.next) {
 		s.Failed[backlogSize] = c.err
@@ -172,7 +172,7 @@ func (smp *sampler) countBacklog(ctx context.Context, s *sample, rows table.Back
 	}
 
 	began := time.Now()
-	c.rows, c.err = smp.outbox.CountBacklog(ctx, smp.conn, smp.server, rows)
+	c.rows, c.err = probe.CountBacklog(ctx, smp.conn, &smp.outbox, smp.server, rows)
 	s.CountTook = time.Since(began)
 
 	if err := smp.tolerate(s, backlogSize, c.err); err != nil {

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 // maxUnwatched exceeds the usual time between two samples. After a longer time, the samples say too
@@ -20,7 +20,7 @@ const maxUnwatched = 3 * time.Minute
 // record of its age. The clock believes it only of a row that is known to be waiting, or if it lies
 // within a gap between two samples, so that the lag of a healthy relay never depends on it.
 type backlogClock struct {
-	head   table.Head
+	head   probe.Head
 	readAt time.Time // of head; zero before the first sample
 	xids   queueClock
 
@@ -29,7 +29,7 @@ type backlogClock struct {
 	unwatched struct {
 		before     uint64    // transactions before this one may have committed unobserved
 		since      time.Time // the last sample before that; zero if none
-		checkpoint table.ServerCheckpoint
+		checkpoint probe.ServerCheckpoint
 	}
 }
 
@@ -39,7 +39,7 @@ func (c *backlogClock) watched(at time.Time) bool {
 }
 
 // observe records a sample. It needs checkpoint only after a gap.
-func (c *backlogClock) observe(at time.Time, head table.Head, checkpoint table.ServerCheckpoint) {
+func (c *backlogClock) observe(at time.Time, head probe.Head, checkpoint probe.ServerCheckpoint) {
 	// The id of a long transaction is much older than its commit. Starting over keeps a series of
 	// them from looking like one backlog.
 	remains := func(xid uint64) bool { _, found := slices.BinarySearch(head.XIDs, xid); return found }

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 func TestBacklogClock(t *testing.T) {
@@ -22,9 +22,9 @@ func TestBacklogClock(t *testing.T) {
 	}
 
 	ids := func(xids ...uint64) []uint64 { return xids }
-	checkpointAfterRow := table.ServerCheckpoint{At: at(-100), Oldest: 8, NextXID: 9}
+	checkpointAfterRow := probe.ServerCheckpoint{At: at(-100), Oldest: 8, NextXID: 9}
 	for name, c := range map[string]struct {
-		checkpoint table.ServerCheckpoint
+		checkpoint probe.ServerCheckpoint
 		more       bool
 		readings   []reading
 	}{
@@ -57,7 +57,7 @@ func TestBacklogClock(t *testing.T) {
 	} {
 		var clock backlogClock
 		for _, r := range c.readings {
-			head := table.Head{Rows: int64(len(r.xids)), More: c.more && r.xids != nil, XIDs: r.xids, NextXID: r.next, Claimed: time.Duration(r.claimed) * time.Second}
+			head := probe.Head{Rows: int64(len(r.xids)), More: c.more && r.xids != nil, XIDs: r.xids, NextXID: r.next, Claimed: time.Duration(r.claimed) * time.Second}
 			clock.observe(at(r.at), head, c.checkpoint)
 			got, dated := clock.age(at(r.at), stallGrace)
 			if !dated {
@@ -81,9 +81,9 @@ func TestLagAfterFailedSamples(t *testing.T) {
 		end := start.Add(40 * time.Second)
 
 		var clock backlogClock
-		clock.observe(start, table.Head{}, table.ServerCheckpoint{})
+		clock.observe(start, probe.Head{}, probe.ServerCheckpoint{})
 		clock.interrupted = true
-		clock.observe(end, table.Head{Rows: 195, XIDs: []uint64{5, 6}, NextXID: 7, Claimed: claimed}, table.ServerCheckpoint{})
+		clock.observe(end, probe.Head{Rows: 195, XIDs: []uint64{5, 6}, NextXID: 7, Claimed: claimed}, probe.ServerCheckpoint{})
 
 		got, dated := clock.age(end, stallGrace)
 		if !dated {

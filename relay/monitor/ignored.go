@@ -10,6 +10,7 @@ import (
 	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 // RowsIgnored begins the ToDo for new rows that are not pending.
@@ -26,7 +27,7 @@ type ignoredSearch struct {
 	checked time.Time
 	session time.Time // of that check
 
-	newest   table.Newest // the reference for the next check
+	newest   probe.Newest // the reference for the next check
 	progress Progress     // before that query; zero if the next check cannot be compared with it
 	credit   int64        // rows that the relay had read by then, and whose inserts the statistics may have lacked
 	quiet    time.Time    // of the last check that left no insert unexplained
@@ -56,7 +57,7 @@ func markedNothing(before, after Progress) bool {
 }
 
 // compare returns the number of rows that were ignored since the last check. before and after enclose the query for newest.
-func (c *ignoredSearch) compare(newest table.Newest, before, after Progress) (rows int) {
+func (c *ignoredSearch) compare(newest probe.Newest, before, after Progress) (rows int) {
 	if markedNothing(c.progress, after) {
 		// An update can move a published row to the last pages, where it looks new. The statistics
 		// can be late, so the reference stays until they show an insert.
@@ -80,17 +81,17 @@ func (c *ignoredSearch) compare(newest table.Newest, before, after Progress) (ro
 }
 
 // needsScan reports whether rows were committed that the relay has not read, and that are not among the newest.
-func (c *ignoredSearch) needsScan(newest table.Newest, after Progress) bool {
+func (c *ignoredSearch) needsScan(newest probe.Newest, after Progress) bool {
 	unexplained := newest.InsertsSince(c.newest) > c.credit && newest.Committed != c.newest.Committed
 	return markedNothing(c.progress, after) && unexplained && newest.AddedSince(c.newest) == 0
 }
 
 // scanForIgnored looks for new rows in the space that vacuum has freed, and adds them to newest. If it runs out of time,
 // done is false, and the next check continues.
-func (smp *sampler) scanForIgnored(ctx context.Context, info *table.Info, newest *table.Newest) (done bool, err error) {
+func (smp *sampler) scanForIgnored(ctx context.Context, info *table.Info, newest *probe.Newest) (done bool, err error) {
 	c := &smp.ignored
 	pages := newest.ChangedPages(c.newest)
-	for began := time.Now(); c.scanned < pages; c.scanned += table.ScanPages {
+	for began := time.Now(); c.scanned < pages; c.scanned += probe.ScanPages {
 		if time.Since(began) > scanTime {
 			return false, nil
 		}
@@ -98,13 +99,13 @@ func (smp *sampler) scanForIgnored(ctx context.Context, info *table.Info, newest
 			c.page = 0
 		}
 
-		if err := smp.outbox.ScanNewest(ctx, smp.conn, *info, newest, c.newest, c.page); err != nil {
+		if err := probe.ScanNewest(ctx, smp.conn, &smp.outbox, *info, newest, c.newest, c.page); err != nil {
 			return false, err
 		}
 		if newest.AddedSince(c.newest) > 0 { // the next rows will be nearby
 			break
 		}
-		c.page += table.ScanPages
+		c.page += probe.ScanPages
 	}
 	return true, nil
 }
@@ -135,7 +136,7 @@ func (smp *sampler) searchIgnored(ctx context.Context, s *sample, snap Snapshot)
 func (smp *sampler) checkNewest(ctx context.Context, info *table.Info, before Progress, interval time.Duration) error {
 	c := &smp.ignored
 	reference := c.newest
-	newest, err := smp.outbox.ReadNewest(ctx, smp.conn, *info, reference)
+	newest, err := probe.ReadNewest(ctx, smp.conn, &smp.outbox, *info, reference)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"walrelay/delivery"
-	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 func TestWhenTheSearchForIgnoredRowsIsDue(t *testing.T) {
@@ -62,16 +62,16 @@ func TestOnlyInsertedRowsCountAsIgnored(t *testing.T) {
 	var search ignoredSearch
 	for _, step := range []struct {
 		name   string
-		newest table.Newest
+		newest probe.Newest
 		want   int
 	}{
-		{"the first check", table.Newest{NotPending: rows{"a": 90}, NextXID: 100, Inserts: 50}, 0},
-		{"an insert that the statistics lack", table.Newest{NotPending: rows{"a": 90, "b": 100}, NextXID: 101, Inserts: 50}, 0},
-		{"the statistics catch up", table.Newest{NotPending: rows{"a": 90, "b": 100}, NextXID: 101, Inserts: 51}, 1},
-		{"an update moves published rows to the last page", table.Newest{NotPending: rows{"c": 101, "d": 101}, NextXID: 102, Inserts: 51}, 0},
-		{"one insert follows", table.Newest{NotPending: rows{"c": 101, "d": 101, "e": 102}, NextXID: 103, Inserts: 52}, 1},
-		{"the statistics are reset", table.Newest{NotPending: rows{"f": 103}, NextXID: 104}, 0},
-		{"an insert after that", table.Newest{NotPending: rows{"f": 103, "g": 104}, NextXID: 105, Inserts: 1}, 1},
+		{"the first check", probe.Newest{NotPending: rows{"a": 90}, NextXID: 100, Inserts: 50}, 0},
+		{"an insert that the statistics lack", probe.Newest{NotPending: rows{"a": 90, "b": 100}, NextXID: 101, Inserts: 50}, 0},
+		{"the statistics catch up", probe.Newest{NotPending: rows{"a": 90, "b": 100}, NextXID: 101, Inserts: 51}, 1},
+		{"an update moves published rows to the last page", probe.Newest{NotPending: rows{"c": 101, "d": 101}, NextXID: 102, Inserts: 51}, 0},
+		{"one insert follows", probe.Newest{NotPending: rows{"c": 101, "d": 101, "e": 102}, NextXID: 103, Inserts: 52}, 1},
+		{"the statistics are reset", probe.Newest{NotPending: rows{"f": 103}, NextXID: 104}, 0},
+		{"an insert after that", probe.Newest{NotPending: rows{"f": 103, "g": 104}, NextXID: 105, Inserts: 1}, 1},
 	} {
 		if got := search.compare(step.newest, idle, idle); got != step.want {
 			t.Errorf("%s: %d rows, want %d", step.name, got, step.want)
@@ -117,8 +117,8 @@ func TestIgnoredRowsAreReportedWhileNothingIsPublished(t *testing.T) {
 func TestZeroTimeIsFoundWithoutStatistics(t *testing.T) {
 	idle := Progress{Leader: true, Since: time.Now()}
 	var search ignoredSearch
-	search.compare(table.Newest{NextXID: 100}, idle, idle)
-	search.compare(table.Newest{NotPending: map[string]uint32{"a": 100}, NextXID: 101, ZeroTime: true}, idle, idle)
+	search.compare(probe.Newest{NextXID: 100}, idle, idle)
+	search.compare(probe.Newest{NotPending: map[string]uint32{"a": 100}, NextXID: 101, ZeroTime: true}, idle, idle)
 
 	if !search.newest.ZeroTime {
 		t.Error("the zero time of the second check is not reported")
@@ -128,18 +128,18 @@ func TestZeroTimeIsFoundWithoutStatistics(t *testing.T) {
 func TestWhenTheWholeTableIsScanned(t *testing.T) {
 	idle := Progress{Leader: true, Since: time.Now(), Received: 10, Settled: 10}
 	var search ignoredSearch
-	search.compare(table.Newest{NextXID: 90}, Progress{Leader: true, Since: idle.Since}, Progress{Leader: true, Since: idle.Since})
-	search.compare(table.Newest{NextXID: 100, Inserts: 7, Committed: 7}, idle, idle) // the statistics lack three of the events
+	search.compare(probe.Newest{NextXID: 90}, Progress{Leader: true, Since: idle.Since}, Progress{Leader: true, Since: idle.Since})
+	search.compare(probe.Newest{NextXID: 100, Inserts: 7, Committed: 7}, idle, idle) // the statistics lack three of the events
 
 	for name, c := range map[string]struct {
-		newest table.Newest
+		newest probe.Newest
 		want   bool
 	}{
-		"no insert":                {table.Newest{Inserts: 7, Committed: 7}, false},
-		"the statistics catch up":  {table.Newest{Inserts: 10, Committed: 10}, false},
-		"rolled-back inserts":      {table.Newest{Inserts: 20, Committed: 7}, false},
-		"the last pages have them": {table.Newest{Inserts: 20, Committed: 20, NotPending: map[string]uint32{"a": 100}}, false},
-		"they are elsewhere":       {table.Newest{Inserts: 20, Committed: 20}, true},
+		"no insert":                {probe.Newest{Inserts: 7, Committed: 7}, false},
+		"the statistics catch up":  {probe.Newest{Inserts: 10, Committed: 10}, false},
+		"rolled-back inserts":      {probe.Newest{Inserts: 20, Committed: 7}, false},
+		"the last pages have them": {probe.Newest{Inserts: 20, Committed: 20, NotPending: map[string]uint32{"a": 100}}, false},
+		"they are elsewhere":       {probe.Newest{Inserts: 20, Committed: 20}, true},
 	} {
 		if got := search.needsScan(c.newest, idle); got != c.want {
 			t.Errorf("%s: needsScan is %v", name, got)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 // Only a query that is slow every time may suspend the metrics.
@@ -44,7 +44,7 @@ func TestSlowCountIsNotRepeatedWithEverySample(t *testing.T) {
 	s := sample{At: time.Now()}
 	db.count.rows = 600_000
 	db.count.next = s.At.Add(time.Second)
-	if err := db.countBacklog(t.Context(), &s, table.Backlog{}); err != nil || db.count.rows != 600_000 || !s.complete() {
+	if err := db.countBacklog(t.Context(), &s, probe.Backlog{}); err != nil || db.count.rows != 600_000 || !s.complete() {
 		t.Errorf("got %d rows, %v, %v", db.count.rows, s.Failed, err)
 	}
 }

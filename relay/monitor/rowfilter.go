@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"walrelay/postgres"
-	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 const filterRemedy = "if those rows are events, correct or remove the row filter; walrelay doctor prints the statement"
@@ -25,7 +25,7 @@ type filterSearch struct {
 }
 
 // observe takes the rows that were written since c.since, and the number of events that the relay has published.
-func (c *filterSearch) observe(rows table.Filtered, events int64) {
+func (c *filterSearch) observe(rows probe.Filtered, events int64) {
 	matches := rows.Matching > 0 || events != c.events // the relay may have deleted those rows
 	c.excludesAll = c.since != 0 && !matches && rows.Excluded > 0
 	if c.since == 0 || matches {
@@ -48,7 +48,7 @@ func (smp *sampler) searchFiltered(ctx context.Context, s *sample, snap Snapshot
 
 	if filter != "" && snap.Progress.Leader && s.At.Sub(c.checked) >= searchInterval {
 		c.checked = s.At
-		rows, err := smp.outbox.ReadFiltered(ctx, smp.conn, *info, filter, c.since)
+		rows, err := probe.ReadFiltered(ctx, smp.conn, &smp.outbox, *info, filter, c.since)
 		if err == nil {
 			c.observe(rows, smp.snapshot().Progress.Published)
 		} else if !postgres.IsRefused(smp.conn, err) {

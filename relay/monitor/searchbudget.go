@@ -3,7 +3,7 @@ package monitor
 import (
 	"time"
 
-	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 // pageInterval limits full searches to 100 pages per second. One of up to 500 pages fits in every sample.
@@ -17,7 +17,7 @@ type searchBudget struct {
 }
 
 // spend records the search of the sample at this time. previous is the time of the sample before it.
-func (b *searchBudget) spend(at, previous time.Time, head table.Head) {
+func (b *searchBudget) spend(at, previous time.Time, head probe.Head) {
 	pause := time.Duration(head.Pages-head.Rows) * pageInterval
 	switch {
 	case head.Rows == 0, pause <= sampleInterval:

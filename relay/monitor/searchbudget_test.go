@@ -4,20 +4,20 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 )
 
 func TestSearchBudget(t *testing.T) {
 	const samples = 720 // an hour
 	for name, c := range map[string]struct {
-		head table.Head
+		head probe.Head
 		want int // searches
 	}{
-		"no old snapshot":            {table.Head{Rows: 3, Pages: 400}, samples},
-		"a backlog of large rows":    {table.Head{Rows: 1000, Pages: 1000}, samples},
-		"old snapshot, idle":         {table.Head{Pages: 6000}, 60},
-		"older snapshot, idle":       {table.Head{Pages: 60_000}, 6},
-		"older snapshot, under load": {table.Head{Rows: 3, Pages: 60_000}, 6},
+		"no old snapshot":            {probe.Head{Rows: 3, Pages: 400}, samples},
+		"a backlog of large rows":    {probe.Head{Rows: 1000, Pages: 1000}, samples},
+		"old snapshot, idle":         {probe.Head{Pages: 6000}, 60},
+		"older snapshot, idle":       {probe.Head{Pages: 60_000}, 6},
+		"older snapshot, under load": {probe.Head{Rows: 3, Pages: 60_000}, 6},
 	} {
 		var budget searchBudget
 		var previous time.Time

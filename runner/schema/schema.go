@@ -111,7 +111,7 @@ func CheckDroppedState(ctx context.Context, conn *pgx.Conn, cfg config.Config) e
 		return nil
 	}
 
-	published, err := outbox.HasPublishedRows(ctx, conn, info)
+	published, err := hasPublishedRows(ctx, conn, outbox, info)
 	if postgres.IsPermissionDenied(err) { // migrating does not require SELECT
 		return nil
 	}
@@ -154,4 +154,14 @@ func OtherTablesWarning(ctx context.Context, conn *pgx.Conn, o migrations.Option
 	}
 	return fmt.Sprintf("OUTBOX_TABLE is unset, so table %s was created, but relays have published %s. If the variable was lost, "+
 		"set it again, or nobody publishes the earlier table, and its slot retains WAL.", o.Table, table.FormatNames(tables))
+}
+
+// hasPublishedRows reports whether any row is marked as published. If none is, it reads the whole table.
+func hasPublishedRows(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (found bool, err error) {
+	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE (%s) IS NOT TRUE AND %s)",
+		o.Table.SQL(), info.Model.PendingSQL(""), info.Model.OwnSQL(""))).Scan(&found)
+	if err != nil {
+		return false, fmt.Errorf("look for published rows: %w", err)
+	}
+	return found, nil
 }

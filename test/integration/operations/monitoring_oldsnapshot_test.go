@@ -5,6 +5,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -29,8 +30,8 @@ func TestBacklogSearchUnderAnOldSnapshot(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			pages := func(b table.Backlog) int64 {
-				head, err := o.ReadHead(t.Context(), conn, v, b)
+			pages := func(b probe.Backlog) int64 {
+				head, err := probe.ReadHead(t.Context(), conn, &o, v, b)
 				if err != nil || head.Rows != 20 || len(head.XIDs) != 1 || head.TailID != head.FirstID || head.FirstID != f.DB.Text(t, "SELECT max(id) - 19 FROM outbox") {
 					t.Fatalf("%s, %+v: got %+v, %v", name, b, head, err)
 				}
@@ -41,13 +42,13 @@ func TestBacklogSearchUnderAnOldSnapshot(t *testing.T) {
 			for i := range full {
 				f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', n, 'Created' FROM generate_series(1, 2000) n")
 				f.DB.Exec(t, "UPDATE outbox SET published_at = now() WHERE published_at IS NULL")
-				drained, err := o.ReadHead(t.Context(), conn, v, table.Backlog{})
+				drained, err := probe.ReadHead(t.Context(), conn, &o, v, probe.Backlog{})
 				if err != nil || drained.Rows != 0 {
 					t.Fatalf("%s: got %+v, %v", name, drained, err)
 				}
 				f.DB.Exec(t, twentyRowsSQL+"; ANALYZE outbox")
-				full[i] = pages(table.Backlog{})
-				tail[i] = pages(table.Backlog{FromID: drained.TailID})
+				full[i] = pages(probe.Backlog{})
+				tail[i] = pages(probe.Backlog{FromID: drained.TailID})
 			}
 			if full[1] <= full[0]*3/2 || tail[1] > 20 {
 				t.Errorf("%s: full searches read %v pages, and those of the tail %v", name, full, tail)

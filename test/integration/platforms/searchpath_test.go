@@ -14,7 +14,7 @@ import (
 	"walrelay/migrations"
 	"walrelay/outbox"
 	"walrelay/postgres"
-	"walrelay/postgres/table"
+	"walrelay/postgres/daily"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -334,8 +334,8 @@ func TestTriggersSeeTheirSearchPath(t *testing.T) {
 			want := []string{"outbox_dead_letter INSERT deferred", "outbox_dead_letter UPDATE first", "walrelay_state INSERT each_row"}
 			switch s.name {
 			case "wal mark":
-				f.DB.Exec(t, "DROP TABLE "+table.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, 3)).Table.SQL())
-				f.DB.Exec(t, table.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, -5)).SQL())
+				f.DB.Exec(t, "DROP TABLE "+daily.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, 3)).Table.SQL())
+				f.DB.Exec(t, daily.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, -5)).SQL())
 				f.DB.Exec(t, "DROP PUBLICATION "+f.Slot)
 				want = append(want, "outbox UPDATE first", "outbox UPDATE deferred", "CREATE TABLE", "DROP TABLE", "CREATE PUBLICATION")
 			case "polling delete":

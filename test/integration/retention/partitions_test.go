@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/migrations"
-	"walrelay/postgres/table"
+	"walrelay/postgres/daily"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -36,7 +36,7 @@ func TestPartitionsArePublished(t *testing.T) {
 // pastDay creates the partition for a past day and returns its name.
 func pastDay(t *testing.T, f *fixture.Fixture, ago int) string {
 	t.Helper()
-	day := table.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, -ago))
+	day := daily.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, -ago))
 	f.DB.Exec(t, day.SQL())
 	return day.Table.Name
 }
@@ -134,7 +134,7 @@ func TestPartitionWithOpenTransactionIsKept(t *testing.T) {
 			f.Events(t, 1)
 			f.Settled(t)
 			first.Stop(t)
-			last := table.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, table.DaysAhead)).Table.Name
+			last := daily.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, daily.DaysAhead)).Table.Name
 			f.DB.Exec(t, "DROP TABLE "+last)
 
 			tx, err := f.DB.Connect(t).Begin(t.Context())

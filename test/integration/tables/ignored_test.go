@@ -14,6 +14,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/postgres/table"
+	"walrelay/relay/monitor/probe"
 	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 	"walrelay/test/storetest"
@@ -177,13 +178,13 @@ func TestSearchOfTheNewestRowsReadsFewPages(t *testing.T) {
 			f.DB.Exec(t, insertWith(1, "now(), '0001-01-01'")+insertIgnored+insertRestored+strings.Replace(insertIgnored, "'Order'", "'Other'", 1))
 			info.Definition.Filter = "aggregate_type = 'Order'"
 
-			var newest table.Newest
+			var newest probe.Newest
 			var pages int
 			var sent strings.Builder
 			fixture.Await(t, "the pages are counted", func() bool { // a backend resets these counts when it reports them
 				conn := f.DB.Connect(t)
 				conn.PgConn().Frontend().Trace(&sent, pgproto3.TracerOptions{})
-				newest, err = o.ReadNewest(t.Context(), conn, info, table.Newest{})
+				newest, err = probe.ReadNewest(t.Context(), conn, &o, info, probe.Newest{})
 				fetched := "SELECT sum(pg_stat_get_xact_blocks_fetched(part)) FROM unnest(" + table.TreeSQL("$1::oid") + ") part"
 				err = errors.Join(err, conn.QueryRow(t.Context(), fetched, info.TableOID).Scan(&pages))
 				return err != nil || pages > 0
@@ -214,15 +215,15 @@ func TestSearchFindsNewRowsInFreedSpace(t *testing.T) {
 	info, err := o.Describe(t.Context(), conn)
 	storetest.Must(t, err)
 
-	await := func(before table.Newest, inserts int64) (n table.Newest) {
+	await := func(before probe.Newest, inserts int64) (n probe.Newest) {
 		fixture.Await(t, "the statistics show the inserts", func() bool {
-			n, err = o.ReadNewest(t.Context(), conn, info, before)
+			n, err = probe.ReadNewest(t.Context(), conn, &o, info, before)
 			storetest.Must(t, err)
 			return n.Inserts == inserts
 		})
 		return n
 	}
-	before := await(table.Newest{}, 3000)
+	before := await(probe.Newest{}, 3000)
 	fixture.Await(t, "vacuum frees the space", func() bool { // other transactions can delay that
 		f.DB.Exec(t, "VACUUM (INDEX_CLEANUP ON) orders")
 		return f.DB.Text(t, "SELECT pg_stat_get_dead_tuples('orders'::regclass)") == "0"
@@ -240,7 +241,7 @@ func TestSearchFindsNewRowsInFreedSpace(t *testing.T) {
 
 	_, err = tx.Exec(t.Context(), "LOCK quiet") // a visit of that partition would fail
 	storetest.Must(t, err)
-	storetest.Must(t, o.ScanNewest(t.Context(), conn, info, &newest, before, 0))
+	storetest.Must(t, probe.ScanNewest(t.Context(), conn, &o, info, &newest, before, 0))
 	storetest.Must(t, tx.Rollback(t.Context()))
 	if n := newest.AddedSince(before); n != 2 {
 		t.Errorf("the scan has found %d rows, want 2", n)

@@ -1,4 +1,4 @@
-package table
+package polling
 
 import (
 	"context"
@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
+	"walrelay/postgres/finalid"
+	"walrelay/postgres/table"
 )
 
 const (
@@ -20,7 +22,7 @@ const (
 	raiseRows          = 10_000 // published rows after which a search is due whatever the time
 )
 
-// PollFloor is the lowest id that the polls of one connection read in a table with an index on pending
+// pollFloor is the lowest id that the polls of one connection read in a table with an index on pending
 // rows. An old snapshot keeps the index entries of published rows alive, and each poll would visit them all.
 //
 // The invariant is that a row below the floor is pending only if it was made pending again, if its
@@ -31,44 +33,36 @@ const (
 // The floor is used only while a search of the whole table is slow, and that search is repeated to find
 // the rows that the invariant excepts. It ends with its connection, and so with any crash or failover.
 // The handover to streaming does not use it.
-type PollFloor struct {
+type pollFloor struct {
 	id       int64
 	slow     bool // the last full search read slowSearchPages
 	missed   bool // the last search found a pending row below the floor
-	final    finalIDs
+	final    finalid.Tracker
 	filenode uint32 // of the sequence to which id and final refer; ALTER SEQUENCE changes it
 
-	rows         int // read since the last step
+	rows         int // read by polls since the last step
 	stepped      time.Time
 	searchedFull time.Time
 }
 
-// NewPollFloor returns a floor that skips nothing, or nil if polls must always read the whole table.
-// With a status column or row-level security, rows become pending after their insert in normal operation.
-func NewPollFloor(info Info) *PollFloor {
-	l := info.Layout
-	if l.sequence == 0 || !l.OrderedIDs || l.Unindexed || !info.Model.OrderedByID() || len(info.Model.pending) > 0 || info.RowSecurity {
+// newPollFloor returns a floor that skips nothing, or nil if polls must always read the whole table.
+func newPollFloor(info table.Info) *pollFloor {
+	if !info.AllowsPollFloor() {
 		return nil
 	}
-	return &PollFloor{id: math.MinInt64, final: noFinalIDs()}
+	return &pollFloor{id: math.MinInt64, final: finalid.NewTracker()}
 }
 
-// Count records that a poll has read rows.
-func (f *PollFloor) Count(rows int) { f.rows += rows }
-
-// Filter returns the array parameter of AboveFloorSQL, or nil if the floor skips nothing.
-func (f *PollFloor) Filter() []byte {
+// filter returns the array parameter of aboveFloorSQL, or nil if the floor skips nothing.
+func (f *pollFloor) filter() []byte {
 	if f.id == math.MinInt64 {
 		return nil
 	}
 	return fmt.Appendf(nil, "{%d,%d}", f.id, f.filenode)
 }
 
-// Missed reports whether the last search has found a pending row that polls were skipping.
-func (f *PollFloor) Missed() bool { return f.missed }
-
-// LimitWait shortens the time until the next poll, so that it does not postpone a full search.
-func (f *PollFloor) LimitWait(d time.Duration, now time.Time) time.Duration {
+// limitWait shortens the time until the next poll, so that it does not postpone a full search.
+func (f *pollFloor) limitWait(d time.Duration, now time.Time) time.Duration {
 	if f == nil || f.id == math.MinInt64 {
 		return d
 	}
@@ -77,7 +71,7 @@ func (f *PollFloor) LimitWait(d time.Duration, now time.Time) time.Duration {
 
 // due reports whether a step must precede the next poll, and whether it must search the whole table.
 // An idle table needs none unless it is slow.
-func (f *PollFloor) due(now time.Time) (step, full bool) {
+func (f *pollFloor) due(now time.Time) (step, full bool) {
 	expired := now.Sub(f.searchedFull) >= fullSearchInterval
 	if f.slow {
 		return expired || f.rows >= raiseRows || now.Sub(f.stepped) >= raiseInterval, expired
@@ -86,21 +80,15 @@ func (f *PollFloor) due(now time.Time) (step, full bool) {
 	return step, step
 }
 
-// sequenceState describes an ordered sequence. Its filenode is 0 if the table no longer has one.
-type sequenceState struct {
-	filenode uint32
-	last     int64
-}
-
 // observe takes the state of the sequence, and the writers that were read after it.
-func (f *PollFloor) observe(s sequenceState, w writers) {
-	if s.filenode != f.filenode {
+func (f *pollFloor) observe(s table.SequenceState, w finalid.Writers) {
+	if s.Filenode != f.filenode {
 		f.id = math.MinInt64
-		f.final = noFinalIDs()
-		f.filenode = s.filenode
+		f.final = finalid.NewTracker()
+		f.filenode = s.Filenode
 	}
 
-	if s.filenode != 0 && f.final.observe(s.last, w) {
+	if s.Filenode != 0 && f.final.Observe(s.Last, w) {
 		f.id = math.MinInt64
 	}
 }
@@ -113,28 +101,28 @@ type search struct {
 }
 
 // move takes a search that began at now, after the last call of observe.
-func (f *PollFloor) move(s search, now time.Time) {
+func (f *pollFloor) move(s search, now time.Time) {
 	if s.from == math.MinInt64 {
 		f.slow = s.pages >= slowSearchPages
 		f.searchedFull = now
 	}
 	if !f.slow {
-		f.final = noFinalIDs() // the sequence is no longer observed
+		f.final = finalid.NewTracker() // the sequence is no longer observed
 	}
 
 	f.missed = s.first < f.id
-	f.id = min(s.first, f.final.next())
+	f.id = min(s.first, f.final.Next())
 }
 
-// AboveFloorSQL returns the condition that column is not below the floor, whose Filter is in param. It
+// aboveFloorSQL returns the condition that column is not below the floor, whose filter is in param. It
 // skips nothing if the sequence has been restarted or altered in the statement's own snapshot.
-func (info Info) AboveFloorSQL(column, param string) string {
+func aboveFloorSQL(info table.Info, column, param string) string {
 	return fmt.Sprintf("%[1]s >= coalesce((select (%[2]s::bigint[])[1] from pg_class where oid = %[3]d::oid "+
-		"and relfilenode::bigint = (%[2]s::bigint[])[2]), '%[4]d'::bigint)", column, param, info.Layout.sequence, int64(math.MinInt64))
+		"and relfilenode::bigint = (%[2]s::bigint[])[2]), '%[4]d'::bigint)", column, param, info.Layout.Sequence, int64(math.MinInt64))
 }
 
-// MovePollFloor updates the floor if that is due. Call it before each poll, outside a transaction.
-func (o *Outbox) MovePollFloor(ctx context.Context, conn *pgx.Conn, info Info, f *PollFloor) error {
+// movePollFloor updates the floor if that is due. Call it before each poll, outside a transaction.
+func movePollFloor(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, f *pollFloor) error {
 	now := time.Now()
 	step, full := f.due(now)
 	if !step {
@@ -142,25 +130,25 @@ func (o *Outbox) MovePollFloor(ctx context.Context, conn *pgx.Conn, info Info, f
 	}
 
 	if f.slow {
-		if err := o.observeSequence(ctx, conn, info, f); err != nil {
+		if err := observeSequence(ctx, conn, o, info, f); err != nil {
 			return fmt.Errorf("list the transactions that write to %s: %w", o.Table, err)
 		}
 	}
 
-	if full || f.id < f.final.next() {
+	if full || f.id < f.final.Next() {
 		s := search{from: f.id}
 		if full {
 			s.from = math.MinInt64
 		}
 
-		err := o.searchPending(ctx, conn, info, &s)
+		err := searchPending(ctx, conn, o, info, &s)
 		if err != nil {
 			return fmt.Errorf("find the first pending row of %s: %w", o.Table, err)
 		}
 
 		if !f.slow && s.pages >= slowSearchPages {
 			// Without an old snapshot, that search has marked the index entries as dead, and the next one is fast.
-			err = o.searchPending(ctx, conn, info, &s)
+			err = searchPending(ctx, conn, o, info, &s)
 			if err != nil {
 				return fmt.Errorf("find the first pending row of %s: %w", o.Table, err)
 			}
@@ -176,18 +164,13 @@ func (o *Outbox) MovePollFloor(ctx context.Context, conn *pgx.Conn, info Info, f
 
 // observeSequence must read the sequence before the locks. It does not use the highest id of the table,
 // because finding that would visit all the rows that RELAY_AFTER_PUBLISH=delete has removed.
-func (o *Outbox) observeSequence(ctx context.Context, conn *pgx.Conn, info Info, f *PollFloor) error {
-	var s sequenceState
-	err := postgres.Query(ctx, conn, `/* walrelay:last-id */
-SELECT coalesce(q.relfilenode, 0), coalesce(pg_sequence_last_value(q.oid), $4::bigint)
-FROM (SELECT) one LEFT JOIN pg_class q ON q.oid = $3::oid AND q.oid = (
-  SELECT `+orderedSequenceSQL+` FROM pg_class t JOIN pg_attribute id ON id.attrelid = t.oid AND id.attname = $2 WHERE t.oid = $1::oid)`,
-		info.TableOID, o.Columns.ID, info.Layout.sequence, int64(math.MinInt64)).Scan(&s.filenode, &s.last)
+func observeSequence(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, f *pollFloor) error {
+	s, err := o.ReadSequence(ctx, conn, info)
 	if err != nil {
 		return err
 	}
 
-	w, err := readWriters(ctx, conn, info)
+	w, err := finalid.ReadWriters(ctx, conn, info.TableOID, info.Layout.Sequence)
 	if err == nil {
 		f.observe(s, w)
 	}
@@ -197,7 +180,7 @@ FROM (SELECT) one LEFT JOIN pg_class q ON q.oid = $3::oid AND q.oid = (
 
 // searchPending completes s. PostgreSQL evaluates the select list from left to right. If it did not, or if
 // track_counts is off, the search would count no pages, and polls would read the whole table.
-func (o *Outbox) searchPending(ctx context.Context, conn *pgx.Conn, info Info, s *search) error {
+func searchPending(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, s *search) error {
 	var before, after int64
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:first-pending */
 SELECT pg_stat_get_xact_blocks_fetched($2::oid),

@@ -1,4 +1,4 @@
-package table
+package probe
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 // Bounds of the search for ignored rows. A faulty writer affects all of its rows, so a few suffice.
@@ -33,9 +34,9 @@ type Newest struct {
 	Committed  int64  // changes with each committed insert, and with a new estimate of the rows
 	ZeroTime   bool   // a row satisfies ZeroTimeSQL
 
-	Parts map[uint32]part   // the table or its partitions, by OID
-	times map[string]Unsent // of the rows in NotPending that have a published_at
-	exact bool              // the ids have shown which rows are the newest
+	Parts map[uint32]part         // the table or its partitions, by OID
+	times map[string]table.Unsent // of the rows in NotPending that have a published_at
+	exact bool                    // the ids have shown which rows are the newest
 }
 
 type part struct {
@@ -71,16 +72,9 @@ func (n Newest) added(before Newest) (ids []string) {
 }
 
 // UnsentSince returns the rows of AddedSince, and those like them that were published within the margin.
-func (n Newest) UnsentSince(before Newest, margin time.Duration) (all Unsent) {
+func (n Newest) UnsentSince(before Newest, margin time.Duration) (all table.Unsent) {
 	for _, id := range n.added(before) {
-		row := n.times[id]
-		for _, r := range row.Ranges {
-			like := Unsent{Ranges: [][2]int64{{max(r[0]-margin.Microseconds(), zeroTimeEnd), r[1] + margin.Microseconds()}}}
-			if row.Delay > 0 { // the writer reads the clock twice, so the other rows can have any delay
-				like.Delay = unknownDelay
-			}
-			all = all.Union(like)
-		}
+		all = all.Union(n.times[id].Around(margin))
 	}
 	return all
 }
@@ -118,26 +112,26 @@ const searchSettings = postgres.ShortSettings + "; SET LOCAL lock_timeout = 100;
 
 // ReadNewest examines the rows with the highest ids. If ids do not show which rows are new, it examines the last pages of
 // the partitions that have changed since an earlier result, which may be zero.
-func (o *Outbox) ReadNewest(ctx context.Context, conn *pgx.Conn, info Info, before Newest) (Newest, error) {
-	n := Newest{NotPending: map[string]uint32{}, times: map[string]Unsent{}, exact: o.idsShowNewest(info)}
-	err := o.queryJSON(ctx, conn, &n, `
+func ReadNewest(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, before Newest) (Newest, error) {
+	n := Newest{NotPending: map[string]uint32{}, times: map[string]table.Unsent{}, exact: o.IDsShowNewest(info)}
+	err := queryJSON(ctx, conn, o, &n, `
 SELECT json_build_object('NextXID', pg_snapshot_xmax(pg_current_snapshot())::xid::text::bigint, 'Inserts', sum(inserts),
          'Committed', sum(pg_stat_get_live_tuples(part) + deletes),
          'Parts', json_object_agg(part, json_build_object('Inserts', inserts, 'Deletes', deletes,
            'Pages', pg_relation_size(part) / current_setting('block_size')::bigint,
            'Default', EXISTS (SELECT FROM pg_partitioned_table WHERE partdefid = part))))
-FROM unnest(`+TreeSQL(fmt.Sprintf("%d::oid", info.TableOID))+`) part, pg_stat_get_tuples_inserted(part) inserts, pg_stat_get_tuples_deleted(part) deletes`)
+FROM unnest(`+table.TreeSQL(fmt.Sprintf("%d::oid", info.TableOID))+`) part, pg_stat_get_tuples_inserted(part) inserts, pg_stat_get_tuples_deleted(part) deletes`)
 	if err != nil {
 		return n, err
 	}
 
 	if n.exact {
-		return n, o.addRows(ctx, conn, &n, o.RecentRowsSQL(info, o.newestListSQL(info), newestRows, newestPages))
+		return n, addRows(ctx, conn, o, &n, o.RecentRowsSQL(info, newestListSQL(o, info), newestRows, newestPages))
 	}
 
 	for _, oid := range n.changed(before) {
 		end := n.Parts[oid].Pages
-		if err := o.addPages(ctx, conn, info, &n, oid, max(0, end-newestPages), end, "true"); err != nil {
+		if err := addPages(ctx, conn, o, info, &n, oid, max(0, end-newestPages), end, "true"); err != nil {
 			return n, err
 		}
 	}
@@ -145,10 +139,10 @@ FROM unnest(`+TreeSQL(fmt.Sprintf("%d::oid", info.TableOID))+`) part, pg_stat_ge
 }
 
 // ScanNewest adds to n the rows in ScanPages pages that are not pending, and were written after the earlier result.
-func (o *Outbox) ScanNewest(ctx context.Context, conn *pgx.Conn, info Info, n *Newest, before Newest, page int64) error {
-	isNew := fmt.Sprintf("age(xmin) BETWEEN 0 AND age('%d'::xid) AND %s", before.NextXID, o.notPendingSQL(info))
+func ScanNewest(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, n *Newest, before Newest, page int64) error {
+	isNew := fmt.Sprintf("age(xmin) BETWEEN 0 AND age('%d'::xid) AND %s", before.NextXID, o.NotPendingSQL(info))
 	for _, oid := range n.changed(before) {
-		if err := o.addPages(ctx, conn, info, n, oid, page, page+ScanPages, isNew); err != nil {
+		if err := addPages(ctx, conn, o, info, n, oid, page, page+ScanPages, isNew); err != nil {
 			return err
 		}
 	}
@@ -157,55 +151,33 @@ func (o *Outbox) ScanNewest(ctx context.Context, conn *pgx.Conn, info Info, n *N
 
 // addPages examines the newest rows in some pages of a partition. The role may read that only through the outbox, so the
 // partition's constraint keeps the query from the same pages of the others.
-func (o *Outbox) addPages(ctx context.Context, conn *pgx.Conn, info Info, n *Newest, oid uint32, from, to int64, where string) error {
+func addPages(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, n *Newest, oid uint32, from, to int64, where string) error {
 	bounds := "true"
 	if info.Kind == "p" {
-		if err := o.queryJSON(ctx, conn, &bounds, fmt.Sprintf("SELECT to_json(coalesce(pg_get_partition_constraintdef(%d), 'true'))", oid)); err != nil {
+		if err := queryJSON(ctx, conn, o, &bounds, fmt.Sprintf("SELECT to_json(coalesce(pg_get_partition_constraintdef(%d), 'true'))", oid)); err != nil {
 			return err
 		}
 	}
 
-	return o.addRows(ctx, conn, n, fmt.Sprintf(`SELECT %s FROM (
+	return addRows(ctx, conn, o, n, fmt.Sprintf(`SELECT %s FROM (
   SELECT *, xmin, ctid AS walrelay_ctid FROM %s WHERE tableoid = %d AND %s AND ctid >= '(%d,0)' AND ctid < '(%d,0)' AND %s) l ORDER BY %s LIMIT %d`,
-		o.newestListSQL(info), o.Table.SQL(), oid, bounds, from, to, where, o.newestFirstSQL(info), newestRows))
-}
-
-func (o *Outbox) notPendingSQL(info Info) string {
-	condition := fmt.Sprintf("(%s) IS NOT TRUE AND %s", info.Model.PendingSQL(""), cmp.Or(info.Definition.Filter, "true"))
-	if !info.HasColumn(o.Columns.CreatedAt) {
-		return condition
-	}
-
-	isOld := func(column string) string { // see IsOld
-		return fmt.Sprintf("%s < now() - make_interval(secs => %g)", EventTimeSQL(postgres.Ident(column)), restoredAge.Seconds())
-	}
-	restored := isOld(o.Columns.CreatedAt)
-	if info.HasColumn(o.Columns.PublishedAt) {
-		restored += fmt.Sprintf(" AND (%s IS NULL OR %s)", postgres.Ident(o.Columns.PublishedAt), isOld(o.Columns.PublishedAt))
-	}
-	return fmt.Sprintf("%s AND (%s) IS NOT TRUE", condition, restored)
+		newestListSQL(o, info), o.Table.SQL(), oid, bounds, from, to, where, o.NewestFirstSQL(info), newestRows))
 }
 
 // newestListSQL returns the select list that addRows expects.
-func (o *Outbox) newestListSQL(info Info) string {
-	microseconds := func(column string) string {
-		if !info.HasColumn(column) {
-			return "NULL::bigint"
-		}
-		return fmt.Sprintf("CASE WHEN %s < 'infinity' THEN greatest(%s, %d)::bigint END", postgres.Ident(column), microsecondsSQL(column), zeroTimeEnd)
-	}
-	return fmt.Sprintf("l.%s::text AS walrelay_id, l.xmin, %s, %s, %s, %s", postgres.Ident(o.Columns.ID), o.notPendingSQL(info), info.Model.ZeroTimeSQL(),
-		microseconds(o.Columns.PublishedAt), microseconds(o.Columns.CreatedAt))
+func newestListSQL(o *table.Outbox, info table.Info) string {
+	return fmt.Sprintf("l.%s::text AS walrelay_id, l.xmin, %s, %s, %s, %s", postgres.Ident(o.Columns.ID), o.NotPendingSQL(info), info.Model.ZeroTimeSQL(),
+		info.UnsentTimeSQL(o.Columns.PublishedAt), info.UnsentTimeSQL(o.Columns.CreatedAt))
 }
 
-func (o *Outbox) addRows(ctx context.Context, conn *pgx.Conn, n *Newest, query string) error {
+func addRows(ctx context.Context, conn *pgx.Conn, o *table.Outbox, n *Newest, query string) error {
 	var rows []struct {
 		ID                 *string
 		XID                uint32 `json:",string"`
 		Ignored, Zero      bool
 		Published, Created *int64
 	}
-	err := o.queryJSON(ctx, conn, &rows, "SELECT coalesce(json_agg(t), '[]') FROM ("+query+") t (id, xid, ignored, zero, published, created)")
+	err := queryJSON(ctx, conn, o, &rows, "SELECT coalesce(json_agg(t), '[]') FROM ("+query+") t (id, xid, ignored, zero, published, created)")
 	if err != nil {
 		return err
 	}
@@ -218,18 +190,35 @@ func (o *Outbox) addRows(ctx context.Context, conn *pgx.Conn, n *Newest, query s
 
 		n.NotPending[*r.ID] = r.XID
 		if r.Published != nil {
-			created := cmp.Or(r.Created, new(int64(zeroTimeEnd)))
-			n.times[*r.ID] = UnsentRow(time.UnixMicro(*r.Published), time.UnixMicro(*created))
+			created := cmp.Or(r.Created, new(time.Time{}.UnixMicro()))
+			n.times[*r.ID] = table.UnsentRow(time.UnixMicro(*r.Published), time.UnixMicro(*created))
 		}
 	}
 	return nil
 }
 
 // queryJSON runs a query that returns one JSON value.
-func (o *Outbox) queryJSON(ctx context.Context, conn *pgx.Conn, result any, query string) error {
+func queryJSON(ctx context.Context, conn *pgx.Conn, o *table.Outbox, result any, query string) error {
 	rows, err := postgres.QuerySimple(ctx, conn.PgConn(), "/* walrelay:newest */ "+searchSettings+query)
 	if err != nil {
 		return fmt.Errorf("read the newest rows of %s: %w", o.Table, err)
 	}
 	return json.Unmarshal([]byte(rows[0][0]), result)
+}
+
+// Filtered is what a row filter does to the new rows.
+type Filtered struct {
+	Matching int
+	Excluded int    // counts only pending rows, because no other would be published without the filter
+	NextXID  uint32 // the first transaction id that was unassigned
+}
+
+// ReadFiltered applies a row filter to those of the newest rows that transaction since, or a later one, has written.
+func ReadFiltered(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, filter string, since uint32) (f Filtered, err error) {
+	list := fmt.Sprintf("age(l.xmin) <= age('%d'::xid), (%s) IS TRUE, %s", since, filter, info.Model.PendingSQL(""))
+	err = queryJSON(ctx, conn, o, &f, `
+SELECT json_build_object('Matching', count(*) FILTER (WHERE matches), 'Excluded', count(*) FILTER (WHERE pending AND NOT matches),
+                         'NextXID', pg_snapshot_xmax(pg_current_snapshot())::xid::text::bigint)
+FROM (`+o.RecentRowsSQL(info, list, newestRows, newestPages)+`) t (is_new, matches, pending) WHERE is_new`)
+	return f, err
 }

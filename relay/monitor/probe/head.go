@@ -1,4 +1,6 @@
-package table
+// Package probe has the queries with which the monitor samples an outbox table: the head of its backlog, and its
+// newest rows. Users may not rely on this package.
+package probe
 
 import (
 	"cmp"
@@ -12,6 +14,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/postgres"
+	"walrelay/postgres/table"
 )
 
 const (
@@ -40,7 +43,7 @@ type Head struct {
 	TailID string
 }
 
-func (o *Outbox) backlogWhere(info Info, b Backlog) string {
+func backlogWhere(o *table.Outbox, info table.Info, b Backlog) string {
 	if b.FromID == "" {
 		return o.BacklogSQL(info)
 	}
@@ -49,7 +52,7 @@ func (o *Outbox) backlogWhere(info Info, b Backlog) string {
 
 // ReadHead reads the first rows of a backlog. With the index that polling needs, its cost does not
 // depend on the size of the backlog.
-func (o *Outbox) ReadHead(ctx context.Context, conn *pgx.Conn, info Info, b Backlog) (h Head, err error) {
+func ReadHead(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, b Backlog) (h Head, err error) {
 	created := "NULL::timestamptz"
 	var zone *time.Location
 	switch c := info.Column(o.Columns.CreatedAt); c.TypeOID {
@@ -57,7 +60,7 @@ func (o *Outbox) ReadHead(ctx context.Context, conn *pgx.Conn, info Info, b Back
 		zone = info.Definition.Zone
 		fallthrough
 	case pgtype.TimestamptzOID:
-		created = EventTimeSQL(postgres.Ident(c.Name))
+		created = table.EventTimeSQL(postgres.Ident(c.Name))
 	}
 
 	order := cmp.Or(o.PollColumn(info), o.Columns.ID)
@@ -83,7 +86,7 @@ SELECT head.*, coalesce(%[9]s::text, ''), pg_snapshot_xmax(pg_current_snapshot()
 FROM (%[1]s) earlier (pages), LATERAL (
   SELECT array_agg(xid), array_agg(at), coalesce((array_agg(id))[1], ''), (%[1]s) - earlier.pages
   FROM (SELECT xmin, %[2]s, %[3]s::text FROM %[4]s l WHERE %[5]s ORDER BY l.%[6]s OFFSET %[7]d LIMIT %[8]d) t (xid, at, id)) head`,
-		pagesSQL(info), created, postgres.Ident(o.Columns.ID), o.Table.SQL(), o.backlogWhere(info, b), postgres.Ident(order), b.Skip, headRows, highest)).
+		pagesSQL(info), created, postgres.Ident(o.Columns.ID), o.Table.SQL(), backlogWhere(o, info, b), postgres.Ident(order), b.Skip, headRows, highest)).
 		Scan(&xmins, &times, &h.FirstID, &h.Pages, &h.TailID, &h.NextXID, &now)
 	if err != nil {
 		return Head{}, fmt.Errorf("read the first pending rows of %s: %w", o.Table, err)
@@ -111,7 +114,7 @@ FROM (%[1]s) earlier (pages), LATERAL (
 }
 
 // pagesSQL returns a query for a counter of the pages that this connection has read from the table and its partitions.
-func pagesSQL(info Info) string {
+func pagesSQL(info table.Info) string {
 	return fmt.Sprintf("SELECT sum(pg_stat_get_xact_blocks_fetched(oid))::bigint "+
 		"FROM (SELECT %[1]d::oid UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = %[1]d::oid) tables (oid)", info.TableOID)
 }
@@ -121,13 +124,13 @@ func pagesSQL(info Info) string {
 func withEpoch(xid uint32, next uint64) uint64 { return next - min(next, uint64(uint32(next)-xid)) }
 
 // CountBacklog counts the rows of a backlog, up to countLimit. It has a short timeout; see postgres.IsTimeout.
-func (o *Outbox) CountBacklog(ctx context.Context, conn *pgx.Conn, info Info, b Backlog) (rows int64, err error) {
+func CountBacklog(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, b Backlog) (rows int64, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
 	err = postgres.WithShortTimeout(ctx, conn, func(pgx.Tx) error {
 		return postgres.Once(ctx, conn, fmt.Sprintf("/* walrelay:pending-count */ SELECT count(*) FROM (SELECT FROM %s WHERE %s OFFSET %d LIMIT %d) t",
-			o.Table.SQL(), o.backlogWhere(info, b), b.Skip, countLimit)).Scan(&rows)
+			o.Table.SQL(), backlogWhere(o, info, b), b.Skip, countLimit)).Scan(&rows)
 	})
 	if err != nil {
 		return 0, fmt.Errorf("count pending rows in %s: %w", o.Table, err)
@@ -162,4 +165,18 @@ FROM pg_control_checkpoint()`).Scan(&seconds, &oldest, &c.NextXID)
 	}
 
 	return c, nil
+}
+
+// eventAge returns how long before now an event's time lies, or 0 if it is in the future. If zone is
+// not nil, at is a timestamp without time zone. Writers store either UTC or local time in those, so
+// eventAge takes the more recent reading that is not in the future.
+func eventAge(at, now time.Time, zone *time.Location) time.Duration {
+	age := now.Sub(at)
+	if zone != nil {
+		local := now.Sub(time.Date(at.Year(), at.Month(), at.Day(), at.Hour(), at.Minute(), at.Second(), at.Nanosecond(), zone))
+		if age < 0 || local >= 0 && local < age {
+			age = local
+		}
+	}
+	return max(0, age)
 }
