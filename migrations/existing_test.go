@@ -16,6 +16,7 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 )
 
 const existingTable = `create table outbox (id bigint generated always as identity primary key, event_id uuid not null default gen_random_uuid(),
@@ -76,7 +77,7 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 				}
 			}
 
-			_, relay := o.relay(conn).Inspect(t.Context(), conn)
+			_, relay := tablecheck.Inspect(t.Context(), conn, o.relay(conn))
 			_, status := Status(t.Context(), conn, o)
 			_, printed := PrintMissing(t.Context(), conn, o)
 			if len(c.want) == 0 {
@@ -151,7 +152,7 @@ func TestSimilarTablePreventsDefaultOutbox(t *testing.T) {
 			if !strings.Contains(fmt.Sprint(err), "set OUTBOX_TABLE="+c.like+" if the service writes there") {
 				t.Errorf("got %v", err)
 			}
-			if _, err := o.relay(conn).Inspect(t.Context(), conn); !strings.Contains(fmt.Sprint(err), c.like) {
+			if _, err := tablecheck.Inspect(t.Context(), conn, o.relay(conn)); !strings.Contains(fmt.Sprint(err), c.like) {
 				t.Errorf("the relay reports %v", err)
 			}
 
@@ -283,7 +284,7 @@ func TestRowLevelSecurity(t *testing.T) {
 	} {
 		exec(t, owner, c.sql)
 		box := table.Outbox{Database: relay.Config(), Table: o.Table, Columns: o.Columns, AfterPublish: checkpoint.Mark}
-		_, err := box.Inspect(t.Context(), relay)
+		_, err := tablecheck.Inspect(t.Context(), relay, &box)
 		if n := strings.Count(fmt.Sprint(err), "CREATE POLICY walrelay ON"); n != c.hidden {
 			t.Errorf("after %s: %d tables are reported, want %d: %v", c.sql, n, c.hidden, err)
 		}

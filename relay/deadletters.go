@@ -8,6 +8,7 @@ import (
 
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/tablecheck"
 )
 
 // explainTypeMismatch returns an error with a remedy if a session has failed because a migration has changed the type of an id
@@ -22,7 +23,7 @@ func (s *sources) explainTypeMismatch(ctx context.Context, failure error) error 
 
 	var cause error
 	err := s.withConn(ctx, func(conn *pgx.Conn) error {
-		info, err := s.outbox.Inspect(ctx, conn)
+		info, err := tablecheck.Inspect(ctx, conn, &s.outbox)
 		if err != nil {
 			return err
 		}

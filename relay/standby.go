@@ -15,6 +15,7 @@ import (
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 	"walrelay/relay/admission"
 )
 
@@ -116,7 +117,9 @@ func (s *sources) verify(ctx context.Context, thorough bool) error {
 
 // verifyOn is verify on the given connection. It also returns the description of the table.
 func (s *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (table.Info, error) {
-	inspect := s.outbox.Inspect
+	inspect := func(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
+		return tablecheck.Inspect(ctx, conn, &s.outbox)
+	}
 	if thorough && s.mode == WAL { // the other modes can poll
 		inspect = s.wal.Verify
 	}

@@ -16,6 +16,7 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 )
 
 type attribute = table.Attribute
@@ -151,7 +152,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 
 // requireSchema is like ReadSchema, but an unusable table is a FatalError.
 func (st Store) requireSchema(ctx context.Context, conn *pgx.Conn) (info table.Info, schema Schema, err error) {
-	info, err = st.outbox.Inspect(ctx, conn)
+	info, err = tablecheck.Inspect(ctx, conn, st.outbox)
 	if err != nil {
 		return info, schema, err
 	}

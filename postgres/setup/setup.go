@@ -11,7 +11,6 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/shard"
 	"walrelay/postgres/slot"
-	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 	"walrelay/router"
 )
@@ -109,14 +108,11 @@ func (s Settings) complete(o table.Outbox) *table.Outbox {
 	o.Names = slot.NewShardNames(s.Slot, s.Publication, s.Shard)
 	o.MessagePrefix = s.MessagePrefix
 	o.Shard = s.Shard
-	o.ReadShardKey = state.ReadShardKey
 	o.IgnoresPartitionKey = s.Router.Format == "debezium"
 	o.OID = s.OID
 	o.ReadOnly = s.readOnly
 	o.Program = s.Program
 	o.KeepsDeadLetters = s.KeepDeadLetters
-	o.HadRelay = state.HadRelay
-	o.DroppedMark = state.DroppedMark
 
 	o.Choices = s.Choices
 	o.Choices.Service = s.Router.ServiceOf(o.DatabaseName())

@@ -11,7 +11,6 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
 	"walrelay/postgres/shard"
-	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
@@ -23,7 +22,6 @@ func (m *Manager) ForShard(id shard.ID) *Manager {
 	part.Names = NewShardNames(m.Names.configured.slot, m.Names.configured.publication, id)
 	outbox.Shard = id
 	outbox.Names = part.Names
-	outbox.ReadShardKey = state.ReadShardKey
 	return &part
 }
 

@@ -15,6 +15,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 	"walrelay/test/harness"
 )
 
@@ -54,7 +55,7 @@ func newRig(t *testing.T, last, after checkpoint.AfterPublish) *rig {
 	must(t, err)
 	t.Cleanup(func() { postgres.Close(r.conn.PgConn()) })
 
-	r.info, err = o.Inspect(ctx, r.conn)
+	r.info, err = tablecheck.Inspect(ctx, r.conn, &o)
 	must(t, err)
 	r.Table = state.For(&o)
 	must(t, r.WriteState(ctx, r.conn.PgConn(), r.info, state.State{Phase: state.Streaming}))

@@ -54,10 +54,7 @@ func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, info table.Info
 
 // QueueSharding is ReadSharding in a batch.
 func (t Table) QueueSharding(ctx context.Context, b *postgres.Batch, info table.Info) func() (Sharding, error) {
-	// Like ReadState, match a renamed table by its OID.
-	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:shards */ SELECT s.snapshot::json FROM %s s, pg_control_system() c
-		WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier) ORDER BY s.outbox <> $1 LIMIT 1`,
-		t.SQLName(), shardingRow), t.outbox.Table.Name, info.TableOID)
+	rows := b.Query(ctx, table.ShardingSQL(t.SQLName()), t.outbox.Table.Name, info.TableOID)
 	return func() (sharding Sharding, err error) {
 		err = rows.Scan(&sharding)
 		switch {
@@ -68,12 +65,6 @@ func (t Table) QueueSharding(ctx context.Context, b *postgres.Batch, info table.
 		}
 		return sharding, nil
 	}
-}
-
-// ReadShardKey returns the expression by which the table was split, or "" if it has one shard.
-func ReadShardKey(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (string, error) {
-	sharding, err := For(o).ReadSharding(ctx, conn, info)
-	return sharding.Key, err
 }
 
 // WriteSharding stores the sharding record, and adds row 0 of the whole table if that is missing.

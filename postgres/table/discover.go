@@ -54,15 +54,6 @@ ORDER BY 1, 2`)
 	return configured, others, nil
 }
 
-// missingTableError reports that the outbox table does not exist, and suggests candidates.
-func (o *Outbox) missingTableError(ctx context.Context, conn *pgx.Conn, info Info) error {
-	remedy := "run " + o.Command("migrate up") + ", or set OUTBOX_TABLE to your table"
-	if configured, others, err := Discover(ctx, conn); err == nil && len(configured)+len(others) > 0 {
-		remedy += fmt.Sprintf(" (%s)", FormatNames(append(configured, others...)))
-	}
-	return &postgres.FatalError{Reason: fmt.Sprintf("table %s does not exist in database %q", o.Table, info.Database), Remedy: remedy}
-}
-
 // FormatNames lists up to five tables in the syntax of OUTBOX_TABLE, and counts the rest.
 func FormatNames(tables []outbox.Table) string {
 	const maxNames = 5

@@ -24,8 +24,8 @@ func AddIDSQL(t outbox.Table, kind, column string) string {
 	return fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s bigint GENERATED ALWAYS AS IDENTITY UNIQUE", t.SQL(), column)
 }
 
-// unusedName prefixes name until the table has no such column.
-func (info Info) unusedName(name string) string {
+// UnusedName prefixes name until the table has no such column.
+func (info Info) UnusedName(name string) string {
 	for info.HasColumn(name) {
 		name = "row_" + name
 	}

@@ -2,7 +2,6 @@ package table
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -43,7 +42,7 @@ type Info struct {
 	partitionedByTime bool // created_at is a partition key, and a timestamp
 
 	// RowSecurity is true if policies apply to this role on the outbox or the relay's own tables.
-	// Inspect accepts only unconditional policies.
+	// CheckPrivileges accepts only unconditional policies.
 	RowSecurity bool
 
 	// DeadLetterNameTaken is true if a table of the service has the name of the dead-letter table.
@@ -51,33 +50,17 @@ type Info struct {
 
 	hasRowChecks bool // a CHECK constraint reads several columns
 
-	problems []error // mismatches between the settings and the table
+	Problems []error  // mismatches between the settings and the table
+	OwnMarks []string // columns with the MarkComment
 
-	added    []string // columns that the dead-letter table lacks, and that therefore cannot identify a row
-	ownMarks []string // columns with the MarkComment
-	indexed  []string // id and event id columns that lead an index
-	unique   uniqueKeys
-	can      privileges
-	hidden   []string // tables in which row-level security hides rows from this role
+	added   []string // columns that the dead-letter table lacks, and that therefore cannot identify a row
+	indexed []string // id and event id columns that lead an index
+	unique  uniqueKeys
+	can     privileges
+	hidden  []string // tables in which row-level security hides rows from this role
 }
 
-// Inspect describes the table and checks that the relay can publish it. The error lists all
-// problems, each with its fix.
-func (o *Outbox) Inspect(ctx context.Context, conn *pgx.Conn) (Info, error) {
-	info, err := o.Describe(ctx, conn)
-	switch {
-	case err != nil:
-		return info, err
-	case info.TableOID == 0:
-		return info, o.missingTableError(ctx, conn, info)
-	case info.Standby:
-		return info, errors.New(
-			"the server is a standby: rows cannot be marked or deleted there; waiting for a primary (list it in DATABASE_URL with target_session_attrs=read-write)")
-	}
-	return info, postgres.Join(append(o.checkTable(ctx, conn, info), o.checkPrivileges(info)...)...)
-}
-
-// Describe is like Inspect, but validates only the server version.
+// Describe reads the catalog. Unlike tablecheck.Inspect, it validates only the server version.
 func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
@@ -108,7 +91,7 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	}
 
 	info.HasPublishedAt = info.HasColumn(o.Columns.PublishedAt)
-	info.problems, err = o.readModel(ctx, conn, &info)
+	info.Problems, err = o.readModel(ctx, conn, &info)
 	if err != nil {
 		return info, err
 	}
@@ -248,7 +231,7 @@ FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON
 		o.Table.Schema, o.Table.Name, o.Columns.ID, o.Columns.EventID, o.Columns.PublishedAt,
 		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, commands, o.Columns.CreatedAt).
 		Scan(&info.Version, &info.Database, &info.Standby, &info.WALLevel, &info.ServerStart, &info.TableOID, &info.Kind, &info.logged,
-			&info.can.use, &info.can.read, &info.can.mark, &info.can.lock, &info.can.delete, &info.indexed, &info.hidden, &info.RowSecurity, &info.child, &info.ownMarks,
+			&info.can.use, &info.can.read, &info.can.mark, &info.can.lock, &info.can.delete, &info.indexed, &info.hidden, &info.RowSecurity, &info.child, &info.OwnMarks,
 			&info.unique.others, &info.unique.indexes, &info.hasRowChecks)
 
 	switch {
@@ -268,7 +251,7 @@ FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON
 // pg_policy.polcmd codes: r is SELECT, a INSERT, w UPDATE and d DELETE.
 func (o *Outbox) commands() []string {
 	switch {
-	case !o.changesRows():
+	case !o.ChangesRows():
 		if o.KeepsDeadLetters {
 			return []string{"", "rawd", "raw"}
 		}

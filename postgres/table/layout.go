@@ -58,7 +58,7 @@ FROM (SELECT) one LEFT JOIN pg_class t ON t.oid = $1::oid LEFT JOIN pg_attribute
 			return l, fmt.Errorf("read the indexes and storage parameters of %s: %w", o.Table, err)
 		}
 
-		l.Unindexed = l.OrderedIDs && !indexed && o.marksRows()
+		l.Unindexed = l.OrderedIDs && !indexed && o.MarksRows()
 		l.Large = l.Large && l.Unindexed
 		l.HOT = l.HOT && l.Unindexed && l.Sequence != 0
 		return l, nil

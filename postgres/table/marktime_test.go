@@ -80,7 +80,7 @@ func TestTimesInStatusSettings(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		problems := postgres.Join(info.problems...)
+		problems := postgres.Join(info.Problems...)
 		if c.refusal != "" {
 			if !strings.Contains(fmt.Sprint(problems), c.refusal) {
 				t.Errorf("%s, %s: got %v, want %s", c.pending, c.published, problems, c.refusal)

@@ -8,7 +8,6 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/plain"
 	"walrelay/internal/spelling"
-	"walrelay/postgres"
 )
 
 // UnknownColumn is a setting that names an optional column which the table lacks.
@@ -93,16 +92,7 @@ func similarColumn(name string, columns []string) string {
 	return columns[slices.Index(lower, near)]
 }
 
-// missingColumnError reports a required column that the catalog lacks. The text of the ShapeError
-// does not fit, because it describes a stream.
-func (o *Outbox) missingColumnError(missing *decoder.ShapeError) *postgres.FatalError {
-	remedy := fmt.Sprintf("%s; or set %s to one of its columns (%s)", o.inspectAdvice(), missing.Variable, missing.Found)
-	if missing.Column != o.Columns.ID { // see addIDRemedy
-		remedy += "; or add the column as " + missing.Want
-	}
-	return &postgres.FatalError{Reason: fmt.Sprintf("table %s has no column %q", o.Table, missing.Column), Remedy: remedy}
-}
-
-func (o *Outbox) inspectAdvice() string {
+// InspectAdvice suggests walrelay inspect for this table.
+func (o *Outbox) InspectAdvice() string {
 	return fmt.Sprintf("run %s, which proposes settings for the table", o.Command("inspect "+plain.Quote(o.Table.String())))
 }

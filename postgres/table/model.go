@@ -278,7 +278,7 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info) (pr
 		if !exists {
 			problems = append(problems, &postgres.FatalError{
 				Reason: fmt.Sprintf("%s: table %s has no column %q", variable, o.Table, column),
-				Remedy: "use an existing column, or " + o.inspectAdvice(),
+				Remedy: "use an existing column, or " + o.InspectAdvice(),
 			})
 			return nil
 		}
@@ -340,7 +340,7 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info) (pr
 		return nil, failed
 	}
 
-	if len(problems) == 0 && o.marksRows() && !endsPending && len(info.Model.marks) > 0 {
+	if len(problems) == 0 && o.MarksRows() && !endsPending && len(info.Model.marks) > 0 {
 		problems = append(problems, &postgres.FatalError{
 			Reason: fmt.Sprintf("a published row of table %s would stay pending and be republished forever: after the update (%s) it still matches OUTBOX_PENDING",
 				o.Table, info.MarkSQL()),

@@ -45,15 +45,6 @@ type Outbox struct {
 	Shard               shard.ID // restricts the rows, the state and the advisory lock
 	IgnoresPartitionKey bool     // the record format takes the key from the aggregate id only
 
-	// ReadShardKey is state.ReadShardKey. Set it together with Shard.
-	ReadShardKey func(context.Context, *pgx.Conn, *Outbox, Info) (string, error)
-
-	// HadRelay is state.HadRelay, or nil.
-	HadRelay func(context.Context, *pgx.Conn, *Outbox, Info) bool
-
-	// DroppedMark is state.DroppedMark, or nil.
-	DroppedMark func(context.Context, *pgx.Conn, *Outbox, Info) string
-
 	Pending, Published string                    // OUTBOX_PENDING and OUTBOX_PUBLISHED
 	ExtraColumns       []string                  // columns that the router needs
 	MissingColumn      func(column string) error // the error for a missing extra column; nil if optional
@@ -61,11 +52,11 @@ type Outbox struct {
 	floor *Floor // shared by the copies that polling and streaming use
 }
 
-// changesRows reports whether the caller marks or deletes published rows.
-func (o *Outbox) changesRows() bool { return !o.ReadOnly && o.AfterPublish != checkpoint.Keep }
+// ChangesRows reports whether the caller marks or deletes published rows.
+func (o *Outbox) ChangesRows() bool { return !o.ReadOnly && o.AfterPublish != checkpoint.Keep }
 
-// marksRows reports whether the caller marks published rows.
-func (o *Outbox) marksRows() bool { return !o.ReadOnly && o.AfterPublish == checkpoint.Mark }
+// MarksRows reports whether the caller marks published rows.
+func (o *Outbox) MarksRows() bool { return !o.ReadOnly && o.AfterPublish == checkpoint.Mark }
 
 // Program is the start of a suggested command, with the flags that select a table. Empty means "walrelay".
 type Program string

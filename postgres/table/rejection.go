@@ -27,7 +27,7 @@ func (o *Outbox) dependsOnRow(ctx context.Context, conn *pgx.Conn, err error) bo
 	switch pg.Code[:2] {
 	case postgres.ClassIntegrityConstraint:
 		inTrigger := pg.Where != ""
-		return inTrigger || !o.marksRows() || !o.rejectsEveryMark(ctx, conn, pg)
+		return inTrigger || !o.MarksRows() || !o.rejectsEveryMark(ctx, conn, pg)
 	case postgres.ClassPLpgSQL, postgres.ClassCheckOption, postgres.ClassDataException, postgres.ClassExternalRoutine, postgres.ClassExternalInvocation:
 		return true
 	}

@@ -62,7 +62,7 @@ func (o *Outbox) AdviseIdentity(info Info) (warning, remedy string) {
 		return warning, postgres.ShowSQL("ALTER TABLE %s ALTER %s SET NOT NULL", o.Table.SQL(), postgres.Ident(o.Columns.CreatedAt))
 	}
 
-	column := info.unusedName("created_at")
+	column := info.UnusedName("created_at")
 	add := "ADD " + column + " timestamptz NOT NULL DEFAULT now()"
 	sql := fmt.Sprintf("ALTER TABLE %s %s", o.Table.SQL(), add)
 	if !info.DeadLetterNameTaken {

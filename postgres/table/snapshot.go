@@ -6,21 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/postgres"
 )
-
-// CheckInitialSnapshot verifies that the role can take an initial snapshot, which marks its rows if the table has published_at.
-func (o *Outbox) CheckInitialSnapshot(ctx context.Context, conn *pgx.Conn, info Info) error {
-	if !info.HasPublishedAt {
-		return o.CheckSnapshot(ctx, conn, info)
-	}
-
-	marking := *o
-	marking.AfterPublish = checkpoint.Mark
-	_, err := marking.Inspect(ctx, conn)
-	return err
-}
 
 // CheckSnapshot verifies that the role can read every row. Streaming alone does not require that.
 func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, info Info) error {

@@ -140,7 +140,7 @@ func (e *SharedIDError) Unwrap() error {
 }
 
 func (o *Outbox) sharedIDError(info Info, id string) *SharedIDError {
-	column := info.unusedName("row_id")
+	column := info.UnusedName("row_id")
 	sql := AddIDSQL(o.Table, info.Kind, column) + "; "
 	if info.HasColumn(o.Columns.CreatedAt) { // the new column numbers the rows in physical order, which polling would then follow
 		sql += fmt.Sprintf("DO $walrelay$ DECLARE walrelay_row bigint; BEGIN FOR walrelay_row IN SELECT %[1]s FROM %[2]s WHERE %[3]s ORDER BY %[4]s, %[1]s "+

@@ -14,6 +14,7 @@ import (
 	"walrelay/postgres/shard"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 )
 
 // One look at the lock proves nothing: it is free for a moment between a leader's sessions, and a relay that is about to
@@ -76,7 +77,7 @@ func (p *acceptPlan) add(d Differences) {
 func (a Acceptance) withPlan(ctx context.Context, f func(*pgx.Conn, table.Info, acceptPlan) error) error {
 	return a.Outbox.WithConn(ctx, func(conn *pgx.Conn, info table.Info) error {
 		if info.TableOID == 0 {
-			_, err := a.Outbox.Inspect(ctx, conn) // its error suggests existing tables
+			_, err := tablecheck.Inspect(ctx, conn, a.Outbox) // its error suggests existing tables
 			return err
 		}
 
@@ -94,7 +95,7 @@ func (a Acceptance) withPlan(ctx context.Context, f func(*pgx.Conn, table.Info, 
 		}
 
 		// These checks rely on the stored settings, so accepting must not get a relay past them.
-		if _, err := a.Outbox.Inspect(ctx, conn); err != nil {
+		if _, err := tablecheck.Inspect(ctx, conn, a.Outbox); err != nil {
 			return err
 		}
 		for id := range p.next {

@@ -12,6 +12,7 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 )
 
 // ExistingRows selects what happens to rows that are pending at the first start.
@@ -165,7 +166,7 @@ func (o Options) Unknown(ctx context.Context, conn *pgx.Conn, info table.Info, r
 	if !ranBefore && o.Existing == PublishRows {
 		// Take the initial snapshot even if the table is empty now: rows can arrive while the slot
 		// is being created.
-		return true, false, o.Outbox.CheckInitialSnapshot(ctx, conn, info)
+		return true, false, tablecheck.CheckInitialSnapshot(ctx, conn, o.Outbox, info)
 	}
 
 	n, age, err := countPending(ctx, conn, o.Outbox, info, maxAutoRows+1)

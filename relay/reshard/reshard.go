@@ -28,6 +28,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 )
 
 const (
@@ -103,7 +104,7 @@ func open(ctx context.Context, o Options) (_ *change, err error) {
 		}
 	}()
 
-	c.info, err = c.outbox.Inspect(ctx, c.conn)
+	c.info, err = tablecheck.Inspect(ctx, c.conn, c.outbox)
 	if err != nil {
 		return nil, err
 	}

@@ -19,6 +19,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 )
 
 // Options configure a Controller.
@@ -162,7 +163,7 @@ func (ctl *Controller) SkipCost() string { return ctl.slots.SkipCost() }
 
 // Inspect describes the table and verifies that the server can stream it.
 func (ctl *Controller) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
-	info, err := ctl.outbox.Inspect(ctx, conn)
+	info, err := tablecheck.Inspect(ctx, conn, ctl.outbox)
 	if err != nil {
 		return info, err
 	}

@@ -17,6 +17,7 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/setup"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 	"walrelay/test/harness"
 )
 
@@ -87,7 +88,7 @@ func Must(t *testing.T, err error) {
 // Inspect reads Info again, as a new session does.
 func (r *Rig) Inspect(t *testing.T) {
 	t.Helper()
-	info, err := r.Outbox.Inspect(t.Context(), r.Conn)
+	info, err := tablecheck.Inspect(t.Context(), r.Conn, r.Outbox)
 	Must(t, err)
 	r.Info = info
 }

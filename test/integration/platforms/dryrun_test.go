@@ -11,6 +11,7 @@ import (
 	"walrelay/postgres"
 	enginesetup "walrelay/postgres/setup"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 	"walrelay/test/integration/fixture"
 )
 
@@ -41,7 +42,7 @@ func statusOutbox(t *testing.T, f *fixture.Fixture, conn *pgx.Conn, id, sql stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	info, err := o.Inspect(t.Context(), conn)
+	info, err := tablecheck.Inspect(t.Context(), conn, o)
 	if err != nil {
 		t.Fatal(err)
 	}

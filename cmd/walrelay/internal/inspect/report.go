@@ -19,6 +19,7 @@ import (
 	"walrelay/postgres/setup"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 	"walrelay/relay"
 )
 
@@ -100,7 +101,7 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	}
 
 	info, err := o.Describe(ctx, conn)
-	if r.addProblem(err) || r.addProblem(o.CheckTable(ctx, conn, info)) {
+	if r.addProblem(err) || r.addProblem(tablecheck.CheckTable(ctx, conn, o, info)) {
 		return
 	}
 	if cfg.Relay.Mode != relay.Polling {

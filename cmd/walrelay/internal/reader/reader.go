@@ -18,6 +18,7 @@ import (
 	"walrelay/postgres/searchpath"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 )
 
 // Reader reads an outbox on its own read-only connection. It is used by one goroutine.
@@ -77,11 +78,11 @@ func (r *Reader) prepare(ctx context.Context) (err error) {
 
 	r.MessagePrefix = messages.Prefix
 	if r.Server.TableOID == 0 {
-		_, err = r.Outbox.Inspect(ctx, r.Conn) // its error suggests existing tables
+		_, err = tablecheck.Inspect(ctx, r.Conn, r.Outbox) // its error suggests existing tables
 		return err
 	}
 
-	err = r.Outbox.CheckTable(ctx, r.Conn, r.Server)
+	err = tablecheck.CheckTable(ctx, r.Conn, r.Outbox, r.Server)
 	if err != nil {
 		return err
 	}

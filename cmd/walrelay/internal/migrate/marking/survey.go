@@ -15,6 +15,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/postgres/tablecheck"
 )
 
 // Options describes the outbox with the relay's present settings.
@@ -79,7 +80,7 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 		return err
 	}
 	if s.info.TableOID == 0 {
-		_, err = o.Inspect(ctx, s.conn) // its error suggests existing tables
+		_, err = tablecheck.Inspect(ctx, s.conn, o) // its error suggests existing tables
 		return err
 	}
 
@@ -94,7 +95,7 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 
 	readOnly := *o
 	readOnly.ReadOnly = true // what only mark requires is yet to be added
-	if err := readOnly.CheckTable(ctx, s.conn, s.info); err != nil {
+	if err := tablecheck.CheckTable(ctx, s.conn, &readOnly, s.info); err != nil {
 		return err
 	}
 	if err := deadletter.For(o).CheckNewColumns(ctx, s.conn); err != nil {
@@ -137,7 +138,7 @@ WHERE attrelid = $1 AND attname = 'published_at' AND col_description(attrelid, a
 
 	if needsTime && !info.HasColumn(*name) {
 		f.addPublishedAt = *name
-		f.droppedMark = o.CheckDroppedMark(ctx, s.conn, info)
+		f.droppedMark = tablecheck.CheckDroppedMark(ctx, s.conn, o, info)
 	}
 
 	switch at, _ := decoder.Locate(info.Columns, o.Columns.CreatedAt); {
