@@ -76,3 +76,27 @@ func (o *Outbox) PendingSQL(info Info) string {
 func (o *Outbox) CountPendingSQL() string {
 	return fmt.Sprintf("SELECT count(*) FROM %s WHERE %s IS NULL", o.Table.SQL(), pgx.Identifier{o.Columns.PublishedAt}.Sanitize())
 }
+
+// HasPending reports whether any row is pending.
+func (o *Outbox) HasPending(ctx context.Context, conn *pgx.Conn, info Info) (bool, error) {
+	rows, err := postgres.QuerySimple(ctx, conn.PgConn(),
+		fmt.Sprintf("/* walrelay:unmarked */ SELECT count(*) FROM (SELECT 1 FROM %s WHERE %s LIMIT 1) t", o.Table.SQL(), o.PendingSQL(info)))
+	if postgres.IsPermissionDenied(err) {
+		return false, o.PrivilegeError("SELECT", err)
+	}
+	if err != nil {
+		return false, fmt.Errorf("look for pending rows: %w", err)
+	}
+	return rows[0][0] != "0", nil
+}
+
+// FormatPending formats a count of pending rows for a message. If capped, n is a lower bound.
+func FormatPending(n int, capped bool) string {
+	switch {
+	case n == 1:
+		return "1 unpublished row"
+	case capped:
+		return fmt.Sprintf("at least %d unpublished rows", n)
+	}
+	return fmt.Sprintf("%d unpublished rows", n)
+}

@@ -117,3 +117,34 @@ func (info Info) RestrictedTables() []string { return info.hidden }
 
 // HasKeyIndex reports whether an index starts with the row id or the event id, as marking requires.
 func (info Info) HasKeyIndex() bool { return len(info.indexed) > 0 }
+
+// CheckSnapshot verifies that the role can read every row. Streaming alone does not require that.
+func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, info Info) error {
+	var readable, filtered bool
+	err := postgres.Prepared(ctx, conn, "/* walrelay:snapshot-check */ SELECT has_table_privilege($1::oid, 'SELECT'), row_security_active($1::oid)",
+		info.TableOID).Scan(&readable, &filtered)
+	switch {
+	case err != nil:
+		return fmt.Errorf("check the privileges on %s: %w", o.Table, err)
+	case !readable:
+		return o.PrivilegeError("SELECT", nil)
+	case filtered:
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("row-level security on %s could hide rows from the initial snapshot (RELAY_EXISTING_ROWS=publish)", o.Table),
+			Remedy: postgres.ShowSQL("ALTER ROLE %s BYPASSRLS", postgres.Ident(o.Database.User)),
+		}
+	}
+	return nil
+}
+
+// CheckSkippable returns a *postgres.FatalError if the table has no column that RELAY_EXISTING_ROWS=skip could set.
+func (o *Outbox) CheckSkippable(info Info) error {
+	if info.MarkSQL() != "" {
+		return nil
+	}
+
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("RELAY_EXISTING_ROWS=skip marks rows, and table %s has no column %q", o.Table, o.Columns.PublishedAt),
+		Remedy: "delete the rows to skip and unset RELAY_EXISTING_ROWS, or add the column",
+	}
+}

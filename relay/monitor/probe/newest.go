@@ -114,13 +114,14 @@ const searchSettings = postgres.ShortSettings + "; SET LOCAL lock_timeout = 100;
 // the partitions that have changed since an earlier result, which may be zero.
 func ReadNewest(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, before Newest) (Newest, error) {
 	n := Newest{NotPending: map[string]uint32{}, times: map[string]table.Unsent{}, exact: o.IDsShowNewest(info)}
+	tree := table.TreeSQL(fmt.Sprintf("%d::oid", info.TableOID))
 	err := queryJSON(ctx, conn, o, &n, `
 SELECT json_build_object('NextXID', pg_snapshot_xmax(pg_current_snapshot())::xid::text::bigint, 'Inserts', sum(inserts),
          'Committed', sum(pg_stat_get_live_tuples(part) + deletes),
          'Parts', json_object_agg(part, json_build_object('Inserts', inserts, 'Deletes', deletes,
            'Pages', pg_relation_size(part) / current_setting('block_size')::bigint,
            'Default', EXISTS (SELECT FROM pg_partitioned_table WHERE partdefid = part))))
-FROM unnest(`+table.TreeSQL(fmt.Sprintf("%d::oid", info.TableOID))+`) part, pg_stat_get_tuples_inserted(part) inserts, pg_stat_get_tuples_deleted(part) deletes`)
+FROM unnest(`+tree+`) part, pg_stat_get_tuples_inserted(part) inserts, pg_stat_get_tuples_deleted(part) deletes`)
 	if err != nil {
 		return n, err
 	}
