@@ -49,19 +49,19 @@ type Part struct {
 }
 
 // SetPosition sets Position from a stream position.
-func (s *Record) SetPosition(at outbox.Position) {
-	s.Position = Point{End: at.LSN}
+func (r *Record) SetPosition(at outbox.Position) {
+	r.Position = Point{End: at.LSN}
 	if at.Ordinal > 0 {
-		s.Position.Part = Part{Final: at.LSN, Rows: at.Ordinal}
+		r.Position.Part = Part{Final: at.LSN, Rows: at.Ordinal}
 	}
 }
 
 // StreamPosition converts Position to a stream position.
-func (s *Record) StreamPosition() outbox.Position {
-	if p := s.Position; p.Part.Rows > 0 && p.Part.Final >= p.End {
+func (r *Record) StreamPosition() outbox.Position {
+	if p := r.Position; p.Part.Rows > 0 && p.Part.Final >= p.End {
 		return outbox.Position{LSN: p.Part.Final, Ordinal: p.Part.Rows}
 	}
-	return outbox.Position{LSN: s.Position.End}
+	return outbox.Position{LSN: r.Position.End}
 }
 
 // The first byte of a record is its format version. An unknown version is an error, because
@@ -76,9 +76,9 @@ const minRowSize = 2 + len(outbox.EventID{})
 
 // Append appends the encoded record to dst. Numbers are varints. Transaction ids and row ids are
 // delta-encoded, because those of consecutive rows are close.
-func (s Record) Append(dst []byte) []byte {
+func (r Record) Append(dst []byte) []byte {
 	hasText := func(p Pending) bool { return p.Row.Text != "" }
-	texts := slices.ContainsFunc(s.Unsettled, hasText) || slices.ContainsFunc(s.Ahead, hasText)
+	texts := slices.ContainsFunc(r.Unsettled, hasText) || slices.ContainsFunc(r.Ahead, hasText)
 
 	if texts {
 		dst = append(dst, versionText)
@@ -86,22 +86,22 @@ func (s Record) Append(dst []byte) []byte {
 		dst = append(dst, versionCompact)
 	}
 
-	dst = binary.AppendUvarint(dst, uint64(uint32(s.Timeline)))
-	dst = binary.BigEndian.AppendUint32(dst, s.Source)
+	dst = binary.AppendUvarint(dst, uint64(uint32(r.Timeline)))
+	dst = binary.BigEndian.AppendUint32(dst, r.Source)
 
-	p := s.Position
+	p := r.Position
 	for _, n := range []uint64{uint64(p.End), uint64(p.XID), uint64(p.Part.XID), uint64(p.Part.Final), uint64(p.Part.Rows)} {
 		dst = binary.AppendUvarint(dst, n)
 	}
 
 	if texts {
-		dst = appendRow(dst, generationsOf(s).pack(s.Server))
+		dst = appendRow(dst, generationsOf(r).pack(r.Server))
 		dst = appendTextRows(dst, nil) // an unused list
-		return appendTextRows(appendTextRows(dst, s.Unsettled), s.Ahead)
+		return appendTextRows(appendTextRows(dst, r.Unsettled), r.Ahead)
 	}
 
-	dst = appendRow(appendRow(dst, s.Server), Row{}) // the second row is unused
-	return appendRows(appendRows(dst, s.Unsettled), s.Ahead)
+	dst = appendRow(appendRow(dst, r.Server), Row{}) // the second row is unused
+	return appendRows(appendRows(dst, r.Unsettled), r.Ahead)
 }
 
 func appendRow(dst []byte, r Row) []byte {

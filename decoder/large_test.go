@@ -162,19 +162,19 @@ type generatedRow struct {
 	body       int
 }
 
-func (e *generatedRow) Read(b []byte) (int, error) {
+func (r *generatedRow) Read(b []byte) (int, error) {
 	switch {
-	case len(e.head) > 0:
-		n := copy(b, e.head)
-		e.head = e.head[n:]
+	case len(r.head) > 0:
+		n := copy(b, r.head)
+		r.head = r.head[n:]
 		return n, nil
-	case e.body > 0:
-		n := min(len(b), e.body)
-		e.body -= n
+	case r.body > 0:
+		n := min(len(b), r.body)
+		r.body -= n
 		return n, nil
-	case len(e.tail) > 0:
-		n := copy(b, e.tail)
-		e.tail = e.tail[n:]
+	case len(r.tail) > 0:
+		n := copy(b, r.tail)
+		r.tail = r.tail[n:]
 		return n, nil
 	}
 	return 0, io.EOF

@@ -38,13 +38,13 @@ func NewKafka(routes *router.Router, producer *sink.Producer, records Records, p
 }
 
 // ReportPolledTo must be called before the first session, if the relay can stream.
-func (p *Kafka) ReportPolledTo(log PolledLog) { p.polled = log }
+func (k *Kafka) ReportPolledTo(log PolledLog) { k.polled = log }
 
 // Paused returns the paused topics.
-func (p *Kafka) Paused() []string { return p.paused }
+func (k *Kafka) Paused() []string { return k.paused }
 
 // Pause replaces the paused topics.
-func (p *Kafka) Pause(topics []string) { p.paused = topics }
+func (k *Kafka) Pause(topics []string) { k.paused = topics }
 
 // Trace observes each event when it is read and when Kafka acknowledges it. Its methods are on the
 // hot path and must not block. Acked is called on a goroutine of the Kafka client.
@@ -70,56 +70,56 @@ func (t traced) Acked(token uint64, err error) {
 	t.Acker.Acked(token, err)
 }
 
-func (p *Kafka) Publish(ev *outbox.Event, token uint64, to Acker) error {
-	if p.trace != nil {
-		p.trace.Received(ev.ID)
-		if t, ok := p.trace.(streamTrace); ok && ev.Position.LSN != 0 {
+func (k *Kafka) Publish(ev *outbox.Event, token uint64, to Acker) error {
+	if k.trace != nil {
+		k.trace.Received(ev.ID)
+		if t, ok := k.trace.(streamTrace); ok && ev.Position.LSN != 0 {
 			t.Streamed(ev.ID)
 		}
-		to = traced{to, p.trace, ev.ID}
+		to = traced{to, k.trace, ev.ID}
 	}
-	if ev.Position.LSN == 0 && p.polled != nil {
-		to = p.polled.Track(ev, to)
+	if ev.Position.LSN == 0 && k.polled != nil {
+		to = k.polled.Track(ev, to)
 	}
 
-	e := p.Acquire()
-	if err := p.produce(ev, e, token, to); err != nil {
-		p.sink.Release(e)
+	e := k.Acquire()
+	if err := k.produce(ev, e, token, to); err != nil {
+		k.sink.Release(e)
 		return err
 	}
 	return nil
 }
 
 // produce builds the event's record in e, and passes it to the sink. The sink owns e unless there is an error.
-func (p *Kafka) produce(ev *outbox.Event, e *sink.Entry, token uint64, to Acker) error {
-	if err := p.router.Route(ev, &e.Record); err != nil {
+func (k *Kafka) produce(ev *outbox.Event, e *sink.Entry, token uint64, to Acker) error {
+	if err := k.router.Route(ev, &e.Record); err != nil {
 		if _, tooLarge := errors.AsType[*router.ExpansionError](err); tooLarge {
-			p.sink.CountRefused(sink.TooLarge)
+			k.sink.CountRefused(sink.TooLarge)
 		}
 		return err
 	}
-	if slices.Contains(p.paused, e.Record.Topic) {
-		return &PausedError{Topic: strings.Clone(e.Record.Topic), program: p.program}
+	if slices.Contains(k.paused, e.Record.Topic) {
+		return &PausedError{Topic: strings.Clone(e.Record.Topic), program: k.program}
 	}
 
-	err := p.sink.Produce(e, to, token)
+	err := k.sink.Produce(e, to, token)
 	if !errors.Is(err, sink.ErrPending) {
 		return err
 	}
-	if p.sink.Queue(e, to, token) { // it waits there until its topic is ready
+	if k.sink.Queue(e, to, token) { // it waits there until its topic is ready
 		return nil
 	}
 	return ErrPending
 }
 
 // Resume starts an exactly-once session and returns the last committed checkpoint record.
-func (p *Kafka) Resume(ctx context.Context, shard string) (checkpoint.Record, error) {
-	saved, err := p.sink.Resume(ctx, shard)
+func (k *Kafka) Resume(ctx context.Context, shard string) (checkpoint.Record, error) {
+	saved, err := k.sink.Resume(ctx, shard)
 	if err != nil {
 		return saved, ResumeError{err}
 	}
-	if p.polled != nil {
-		p.polled.Listed(saved)
+	if k.polled != nil {
+		k.polled.Listed(saved)
 	}
 	return saved, nil
 }
@@ -129,6 +129,6 @@ type ResumeError struct{ error }
 
 func (e ResumeError) Unwrap() error { return e.error }
 
-func (p *Kafka) Flush() { p.sink.SendNow() }
+func (k *Kafka) Flush() { k.sink.SendNow() }
 
-func (p *Kafka) Revalidate() { p.sink.Revalidate() }
+func (k *Kafka) Revalidate() { k.sink.Revalidate() }

@@ -103,7 +103,7 @@ func namesBlockedEvent(message, id string) bool {
 // refusal is the error of a statement that the server has rejected for another reason than an outage, a failover or a conflict.
 type refusal struct{ error }
 
-func (e refusal) Unwrap() error { return e.error }
+func (r refusal) Unwrap() error { return r.error }
 
 func isRefusal(err error) bool { return errors.As(err, new(refusal)) }
 

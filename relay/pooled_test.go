@@ -30,15 +30,15 @@ type startRecorder struct {
 	finished chan<- []string
 }
 
-func (c *startRecorder) Write(p []byte) (int, error) {
-	if c.trips != nil || bytes.Contains(p, []byte("reset plan_cache_mode")) {
-		c.trips = append(c.trips, string(bytes.Join(statementTag.FindAll(p, -1), nil)))
+func (r *startRecorder) Write(p []byte) (int, error) {
+	if r.trips != nil || bytes.Contains(p, []byte("reset plan_cache_mode")) {
+		r.trips = append(r.trips, string(bytes.Join(statementTag.FindAll(p, -1), nil)))
 	}
-	if bytes.Contains(p, []byte("walrelay:poll ")) && c.trips != nil {
-		c.finished <- c.trips
-		c.trips = nil
+	if bytes.Contains(p, []byte("walrelay:poll ")) && r.trips != nil {
+		r.finished <- r.trips
+		r.trips = nil
 	}
-	return c.Conn.Write(p)
+	return r.Conn.Write(p)
 }
 
 // A worker starts its tables one after another, so each round trip of a start is multiplied by their number.

@@ -27,15 +27,15 @@ func newTimedSession(tb testing.TB) timedSession {
 }
 
 // publish has n events in flight at once, and then acknowledges them.
-func (x timedSession) publish(n int, committed time.Time) {
+func (s timedSession) publish(n int, committed time.Time) {
 	var last uint64
 	for range n {
-		x.tracker.Available()
-		last = x.tracker.Add(checkpoint.Row{}, 1)
-		x.probe.start(last, committed)
+		s.tracker.Available()
+		last = s.tracker.Add(checkpoint.Row{}, 1)
+		s.probe.start(last, committed)
 	}
 	for token := last + 1 - uint64(n); token <= last; token++ {
-		x.Acked(token, nil)
+		s.Acked(token, nil)
 	}
 }
 

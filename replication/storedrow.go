@@ -54,32 +54,32 @@ type circumstances struct {
 
 // classify compares the row with the streamed event. A savepoint has its own transaction id, so SQL can tell it from a later
 // transaction only if the update was that one's first write. In a backlog, the table's habit decides between the two.
-func (v storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c circumstances) comparison {
+func (r storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c circumstances) comparison {
 	switch {
-	case v.event == nil:
+	case r.event == nil:
 		return rowRemoved
-	case (v.fault == nil) == (fault == nil) && sameEvent(v.event, streamed):
+	case (r.fault == nil) == (fault == nil) && sameEvent(r.event, streamed):
 		return rowMatches
 	}
 
-	empty := !v.large && isEmpty(v.event.Payload)
+	empty := !r.large && isEmpty(r.event.Payload)
 	hadContent := !isEmpty(streamed.Payload) || streamed.Size > c.rowLimit
-	becameNull := streamed.Payload != nil && v.event.Payload == nil
+	becameNull := streamed.Payload != nil && r.event.Payload == nil
 	cleared := empty && (hadContent || (becameNull && c.habit != state.FillsIn)) // there, a draft has become a tombstone
 	switch {
-	case cleared && (v.sameXID || !c.backlog):
+	case cleared && (r.sameXID || !c.backlog):
 		return rowCleared
 	case cleared:
 		return rowClearedLater
-	case v.sameXID:
+	case r.sameXID:
 		return rowFilledIn
-	case !v.pending, empty: // an erasure can change the key of an event that has no payload
+	case !r.pending, empty: // an erasure can change the key of an event that has no payload
 		return rowEditedLater
 	case c.backlog && c.habit == state.InsertsComplete:
 		return rowEditedLater
-	case v.laterCommand:
+	case r.laterCommand:
 		return rowFilledIn
-	case v.commandLost, c.typeFilledIn:
+	case r.commandLost, c.typeFilledIn:
 		return rowPossiblyFilledIn
 	}
 	return rowEditedLater

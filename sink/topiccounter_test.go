@@ -7,9 +7,9 @@ import (
 
 type topicTotals struct{ topics, partitions atomic.Int64 }
 
-func (c *topicTotals) AddTopics(topics, partitions int) {
-	c.topics.Add(int64(topics))
-	c.partitions.Add(int64(partitions))
+func (tt *topicTotals) AddTopics(topics, partitions int) {
+	tt.topics.Add(int64(topics))
+	tt.partitions.Add(int64(partitions))
 }
 
 func TestProducerCountsItsTopics(t *testing.T) {

@@ -19,11 +19,11 @@ type deadLetter struct {
 	done, keyUnknown            bool
 }
 
-// blocks reports whether e blocks a later dead letter l.
-func (e deadLetter) blocks(l deadLetter) bool {
-	waitsForOperator := !e.done && e.reason == "poison" && e.request != "retry"
-	sameTopic := e.topic == "" || l.topic == "" || e.topic == l.topic
-	sameKey := l.key != "" && (e.keyUnknown || e.key == l.key)
+// blocks reports whether dl blocks a later dead letter l.
+func (dl deadLetter) blocks(l deadLetter) bool {
+	waitsForOperator := !dl.done && dl.reason == "poison" && dl.request != "retry"
+	sameTopic := dl.topic == "" || l.topic == "" || dl.topic == l.topic
+	sameKey := l.key != "" && (dl.keyUnknown || dl.key == l.key)
 	return waitsForOperator && sameTopic && sameKey
 }
 

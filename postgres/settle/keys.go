@@ -26,43 +26,43 @@ type Key struct {
 }
 
 // types returns the SQL types of the two keys.
-func (i Keys) types() (id, secondary string) {
-	if i.ID.Type == "" {
+func (k Keys) types() (id, secondary string) {
+	if k.ID.Type == "" {
 		return "bigint", "uuid"
 	}
-	return i.ID.Type, i.SecondaryKey.Type
+	return k.ID.Type, k.SecondaryKey.Type
 }
 
 // IsCompact reports whether the keys are an integer and a uuid, which Row stores without Text.
-func (i Keys) IsCompact() bool {
-	id, secondary := i.types()
+func (k Keys) IsCompact() bool {
+	id, secondary := k.types()
 	return (id == "bigint" || id == "integer" || id == "smallint") && secondary == "uuid"
 }
 
 // Unnest returns an SQL expression that expands two array parameters into (id, secondary key) rows.
 // KeyStrings supplies their values.
-func (i Keys) Unnest(id, secondary string) string {
-	a, b := i.types()
+func (k Keys) Unnest(id, secondary string) string {
+	a, b := k.types()
 	return fmt.Sprintf("unnest(%s::text[]::%s[], %s::text[]::%s[])", id, a, secondary, b)
 }
 
 // MatchSQL returns an SQL condition that matches one row against two parameters. Row.Keys supplies
 // their values.
-func (i Keys) MatchSQL(id, secondary string) string {
-	a, b := i.types()
-	return i.ID.Operators.Equal(postgres.Ident(i.ID.Name), id+"::text::"+a) + " AND " +
-		i.SecondaryKey.Operators.Equal(postgres.Ident(i.SecondaryKey.Name), secondary+"::text::"+b)
+func (k Keys) MatchSQL(id, secondary string) string {
+	a, b := k.types()
+	return k.ID.Operators.Equal(postgres.Ident(k.ID.Name), id+"::text::"+a) + " AND " +
+		k.SecondaryKey.Operators.Equal(postgres.Ident(k.SecondaryKey.Name), secondary+"::text::"+b)
 }
 
 // JoinSQL returns the condition that the row with the given alias has the keys w.id and w.event_id.
-func (i Keys) JoinSQL(alias string) string {
-	return i.ID.Operators.Equal(alias+"."+postgres.Ident(i.ID.Name), "w.id") + " AND " +
-		i.SecondaryKey.Operators.Equal(alias+"."+postgres.Ident(i.SecondaryKey.Name), "w.event_id")
+func (k Keys) JoinSQL(alias string) string {
+	return k.ID.Operators.Equal(alias+"."+postgres.Ident(k.ID.Name), "w.id") + " AND " +
+		k.SecondaryKey.Operators.Equal(alias+"."+postgres.Ident(k.SecondaryKey.Name), "w.event_id")
 }
 
 // ComparableSQL returns two expressions for the keys as a list, for both sides of a row-wise IN.
-func (i Keys) ComparableSQL(id, secondary string) string {
-	return i.ID.Operators.Comparable(id) + ", " + i.SecondaryKey.Operators.Comparable(secondary)
+func (k Keys) ComparableSQL(id, secondary string) string {
+	return k.ID.Operators.Comparable(id) + ", " + k.SecondaryKey.Operators.Comparable(secondary)
 }
 
 // KeyStrings returns the keys of the rows as arguments for Identity.Unnest.
@@ -76,8 +76,8 @@ func KeyStrings(rows []checkpoint.Pending) (ids, secondaries []string) {
 }
 
 // Row builds a Row from the two keys in PostgreSQL's text format.
-func (i Keys) Row(id, secondary string) checkpoint.Row {
-	if i.IsCompact() {
+func (k Keys) Row(id, secondary string) checkpoint.Row {
+	if k.IsCompact() {
 		number, err := strconv.ParseInt(id, 10, 64)
 		event, ok := outbox.ParseEventID(secondary)
 		if err == nil && ok {
@@ -90,9 +90,9 @@ func (i Keys) Row(id, secondary string) checkpoint.Row {
 // Scan calls each for every result row. The first two columns must be the keys, in their own types or as concat
 // prints them. A cast to text would drop the padding of char(n), which streamed and polled rows have.
 // Further columns are scanned into rest.
-func (i Keys) Scan(rows pgx.Rows, each func(checkpoint.Row) error, rest ...any) error {
+func (k Keys) Scan(rows pgx.Rows, each func(checkpoint.Row) error, rest ...any) error {
 	var id, secondary string
-	_, err := pgx.ForEachRow(rows, append([]any{&id, &secondary}, rest...), func() error { return each(i.Row(id, secondary)) })
+	_, err := pgx.ForEachRow(rows, append([]any{&id, &secondary}, rest...), func() error { return each(k.Row(id, secondary)) })
 	return err
 }
 

@@ -21,13 +21,13 @@ type SlotRows struct {
 }
 
 // Contains reports whether the set has the row with this id.
-func (h SlotRows) Contains(id string) bool {
-	_, found := slices.BinarySearch(h.hashes, h.hash(id))
+func (r SlotRows) Contains(id string) bool {
+	_, found := slices.BinarySearch(r.hashes, r.hash(id))
 	return found
 }
 
 // hash ignores the padding of char(n), which the WAL has and a cast to text removes.
-func (h SlotRows) hash(id string) uint64 { return maphash.String(h.seed, strings.TrimRight(id, " ")) }
+func (r SlotRows) hash(id string) uint64 { return maphash.String(r.seed, strings.TrimRight(id, " ")) }
 
 // SlotRows returns the rows that the inactive slot would deliver before an LSN. It decodes all that WAL, so it has no timeout.
 func (m *Manager) SlotRows(ctx context.Context, conn *pgx.Conn, info table.Info, until pglogrepl.LSN) (SlotRows, error) {

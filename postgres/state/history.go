@@ -12,22 +12,22 @@ import (
 const maxPeriods = 50
 
 // Replace makes p the current profile. now is the server's time, and final is Period.Final.
-func (h *Leaders) Replace(p table.Profile, now time.Time, final bool) {
-	h.Earlier = slices.Clone(h.Earlier)
-	if n := len(h.Earlier); h.Changes.Announced && n > 0 { // the previous leader may have published until now
-		h.Earlier[n-1].Until = now
-		h.Changes.Topics = now
+func (l *Leaders) Replace(p table.Profile, now time.Time, final bool) {
+	l.Earlier = slices.Clone(l.Earlier)
+	if n := len(l.Earlier); l.Changes.Announced && n > 0 { // the previous leader may have published until now
+		l.Earlier[n-1].Until = now
+		l.Changes.Topics = now
 	}
-	h.Changes.Announced = false
+	l.Changes.Announced = false
 
-	if h.Current.Variables != nil && !reflect.DeepEqual(h.Current, p) {
-		h.Earlier = append(h.Earlier, Period{Profile: h.Current, Until: now, Final: final})
-		h.Earlier = h.Earlier[max(0, len(h.Earlier)-maxPeriods):]
-		if !h.Current.SameTopics(p) {
-			h.Changes.Topics = now
+	if l.Current.Variables != nil && !reflect.DeepEqual(l.Current, p) {
+		l.Earlier = append(l.Earlier, Period{Profile: l.Current, Until: now, Final: final})
+		l.Earlier = l.Earlier[max(0, len(l.Earlier)-maxPeriods):]
+		if !l.Current.SameTopics(p) {
+			l.Changes.Topics = now
 		}
 	}
-	h.Current = p
+	l.Current = p
 }
 
 // Span is a period by the server's clock. From is zero if it has no known start, and Until if it has not ended.

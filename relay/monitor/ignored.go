@@ -39,14 +39,14 @@ type ignoredSearch struct {
 }
 
 // due reports whether to check now. A stream that counts needs only one check, for the zero times that precede it.
-func (c *ignoredSearch) due(now time.Time, p Progress, streamCounts bool) bool {
+func (s *ignoredSearch) due(now time.Time, p Progress, streamCounts bool) bool {
 	switch {
 	case !p.Leader || p.Paused:
 		return false
 	case streamCounts:
-		return c.checked.IsZero()
+		return s.checked.IsZero()
 	}
-	return !p.Since.Equal(c.session) || now.Sub(c.checked) >= searchInterval
+	return !p.Since.Equal(s.session) || now.Sub(s.checked) >= searchInterval
 }
 
 // markedNothing reports whether one session has been the leader from before until after, and has marked no row. A mark
@@ -57,33 +57,33 @@ func markedNothing(before, after Progress) bool {
 }
 
 // compare returns the number of rows that were ignored since the last check. before and after enclose the query for newest.
-func (c *ignoredSearch) compare(newest probe.Newest, before, after Progress) (rows int) {
-	if markedNothing(c.progress, after) {
+func (s *ignoredSearch) compare(newest probe.Newest, before, after Progress) (rows int) {
+	if markedNothing(s.progress, after) {
 		// An update can move a published row to the last pages, where it looks new. The statistics
 		// can be late, so the reference stays until they show an insert.
-		inserts := int(newest.InsertsSince(c.newest))
+		inserts := int(newest.InsertsSince(s.newest))
 		if inserts == 0 {
-			c.newest.ZeroTime = newest.ZeroTime
+			s.newest.ZeroTime = newest.ZeroTime
 			return 0
 		}
-		rows = max(0, min(newest.AddedSince(c.newest), inserts)) // the statistics may have been reset
+		rows = max(0, min(newest.AddedSince(s.newest), inserts)) // the statistics may have been reset
 	}
 
-	c.credit = 0
-	if c.progress.Leader {
-		c.credit = max(0, int64(after.Received-c.progress.Received)-newest.InsertsSince(c.newest))
+	s.credit = 0
+	if s.progress.Leader {
+		s.credit = max(0, int64(after.Received-s.progress.Received)-newest.InsertsSince(s.newest))
 	}
 
-	c.newest = newest
-	c.progress = before
-	c.scanned = 0
+	s.newest = newest
+	s.progress = before
+	s.scanned = 0
 	return rows
 }
 
 // needsScan reports whether rows were committed that the relay has not read, and that are not among the newest.
-func (c *ignoredSearch) needsScan(newest probe.Newest, after Progress) bool {
-	unexplained := newest.InsertsSince(c.newest) > c.credit && newest.Committed != c.newest.Committed
-	return markedNothing(c.progress, after) && unexplained && newest.AddedSince(c.newest) == 0
+func (s *ignoredSearch) needsScan(newest probe.Newest, after Progress) bool {
+	unexplained := newest.InsertsSince(s.newest) > s.credit && newest.Committed != s.newest.Committed
+	return markedNothing(s.progress, after) && unexplained && newest.AddedSince(s.newest) == 0
 }
 
 // scanForIgnored looks for new rows in the space that vacuum has freed, and adds them to newest. If it runs out of time,

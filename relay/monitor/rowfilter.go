@@ -24,13 +24,13 @@ type filterSearch struct {
 	warned      bool
 }
 
-// observe takes the rows that were written since c.since, and the number of events that the relay has published.
-func (c *filterSearch) observe(rows probe.Filtered, events int64) {
-	matches := rows.Matching > 0 || events != c.events // the relay may have deleted those rows
-	c.excludesAll = c.since != 0 && !matches && rows.Excluded > 0
-	if c.since == 0 || matches {
-		c.since = rows.NextXID
-		c.events = events
+// observe takes the rows that were written since s.since, and the number of events that the relay has published.
+func (s *filterSearch) observe(rows probe.Filtered, events int64) {
+	matches := rows.Matching > 0 || events != s.events // the relay may have deleted those rows
+	s.excludesAll = s.since != 0 && !matches && rows.Excluded > 0
+	if s.since == 0 || matches {
+		s.since = rows.NextXID
+		s.events = events
 	}
 }
 

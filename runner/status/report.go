@@ -38,19 +38,19 @@ type ProcessInfo struct {
 }
 
 // SetDatabase records the name of the database, and each host:port of its URL.
-func (s *Report) SetDatabase(name string, servers []string) {
-	s.Database = name
-	s.Servers = servers
+func (r *Report) SetDatabase(name string, servers []string) {
+	r.Database = name
+	r.Servers = servers
 	if len(servers) > 0 {
-		s.Server = servers[0]
+		r.Server = servers[0]
 	}
 }
 
 // Body returns the value to encode as JSON. An overview omits the fields of a single relay, whose
 // zero values would look like measurements.
-func (s Report) Body() any {
-	if s.Pipelines == nil {
-		return s
+func (r Report) Body() any {
+	if r.Pipelines == nil {
+		return r
 	}
 
 	return struct {
@@ -59,24 +59,24 @@ func (s Report) Body() any {
 		ProcessInfo
 		Summary   *Summary `json:"summary"`
 		Pipelines []Report `json:"pipelines"`
-	}{s.Now, s.Ready, s.ProcessInfo, s.Summary, s.Pipelines}
+	}{r.Now, r.Ready, r.ProcessInfo, r.Summary, r.Pipelines}
 }
 
 // Name identifies a relay in an overview.
-func (s Report) Name() string {
-	if s.Shard == "" {
-		return s.Pipeline
+func (r Report) Name() string {
+	if r.Shard == "" {
+		return r.Pipeline
 	}
-	return strings.TrimSpace(s.Pipeline + " shard " + s.Shard)
+	return strings.TrimSpace(r.Pipeline + " shard " + r.Shard)
 }
 
-// RunsAny reports whether s covers one of the named pipelines.
-func (s Report) RunsAny(names []string) bool {
-	if s.Summary != nil {
-		return s.Summary.Total == 0 || // OUTBOX_TABLES matches nothing yet
-			slices.ContainsFunc(names, func(name string) bool { return slices.Contains(s.Summary.Names, name) })
+// RunsAny reports whether r covers one of the named pipelines.
+func (r Report) RunsAny(names []string) bool {
+	if r.Summary != nil {
+		return r.Summary.Total == 0 || // OUTBOX_TABLES matches nothing yet
+			slices.ContainsFunc(names, func(name string) bool { return slices.Contains(r.Summary.Names, name) })
 	}
-	return slices.ContainsFunc(names, func(name string) bool { return config.Selects(name, s.Pipeline) })
+	return slices.ContainsFunc(names, func(name string) bool { return config.Selects(name, r.Pipeline) })
 }
 
 // NewReport returns the part of a report that the configuration determines.

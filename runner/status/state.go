@@ -34,59 +34,59 @@ const (
 
 // Classify sets State and Problem. It judges the table and not only this process, because a standby is
 // ready even if nothing publishes its table.
-func (s *Report) Classify(now time.Time) {
+func (r *Report) Classify(now time.Time) {
 	var problems []string
 
 	// A report from PostgreSQL has no process and no phase, so it is never ready.
-	unready := !s.Ready && (s.PID != 0 || s.Phase != "" || s.Counted == nil)
+	unready := !r.Ready && (r.PID != 0 || r.Phase != "" || r.Counted == nil)
 	if unready {
-		problems = append(problems, s.Reason)
+		problems = append(problems, r.Reason)
 	}
 
-	for _, t := range s.ToDo {
+	for _, t := range r.ToDo {
 		problems = append(problems, t.Text+" → "+t.Command)
 	}
 
-	recentError := s.Last != nil && now.Sub(s.Last.At) < errorNotice
+	recentError := r.Last != nil && now.Sub(r.Last.At) < errorNotice
 	if recentError && !unready {
-		problems = append(problems, s.Last.Describe("Error at "+s.Last.At.UTC().Format(time.RFC3339)))
+		problems = append(problems, r.Last.Describe("Error at "+r.Last.At.UTC().Format(time.RFC3339)))
 	}
 
-	elsewhere := s.HasLeader != nil && *s.HasLeader && (s.Phase == "standby" || s.Phase == "")
+	elsewhere := r.HasLeader != nil && *r.HasLeader && (r.Phase == "standby" || r.Phase == "")
 	switch {
-	case s.Phase == "failed":
-		s.State = stateFailed
+	case r.Phase == "failed":
+		r.State = stateFailed
 	case unready:
-		s.State = stateNotReady
-	case s.Paused != nil || s.Phase == "paused":
-		s.State = statePaused
+		r.State = stateNotReady
+	case r.Paused != nil || r.Phase == "paused":
+		r.State = statePaused
 		problems = orElse(problems, "Nothing is published until the pipeline is resumed")
-	case s.HasLeader != nil && !*s.HasLeader:
-		s.State = stateNoLeader
+	case r.HasLeader != nil && !*r.HasLeader:
+		r.State = stateNoLeader
 		problems = orElse(problems, "No relay is active: nothing is published")
-	case s.measuredLag(now) > lagLimit:
-		s.State = StateLagging
-		text := "The oldest row has been pending for " + DurationText(s.Lag())
+	case r.measuredLag(now) > lagLimit:
+		r.State = StateLagging
+		text := "The oldest row has been pending for " + DurationText(r.Lag())
 		if elsewhere {
 			text += "; another relay is the leader"
 		}
 		problems = slices.Insert(problems, 0, text)
-	case s.SlotLag() > lagLimit:
-		s.State = StateLagging
-		problems = orElse(problems, "The slot has been lagging for "+DurationText(s.SlotLag()))
-	case len(s.ToDo) > len(s.PausedTopics): // each paused topic has one entry
-		s.State = stateNeedsAction
+	case r.SlotLag() > lagLimit:
+		r.State = StateLagging
+		problems = orElse(problems, "The slot has been lagging for "+DurationText(r.SlotLag()))
+	case len(r.ToDo) > len(r.PausedTopics): // each paused topic has one entry
+		r.State = stateNeedsAction
 	case recentError:
-		s.State = stateRecentError
-	case len(s.PausedTopics) > 0:
-		s.State = StateTopicPaused
+		r.State = stateRecentError
+	case len(r.PausedTopics) > 0:
+		r.State = StateTopicPaused
 	case elsewhere:
-		s.State = stateElsewhere
+		r.State = stateElsewhere
 	default:
-		s.State = cmp.Or(s.Phase, "unknown")
+		r.State = cmp.Or(r.Phase, "unknown")
 	}
 
-	s.Problem = oneLine.Replace(strings.Join(problems, "; "))
+	r.Problem = oneLine.Replace(strings.Join(problems, "; "))
 }
 
 // oneLine preserves other spaces, which may be part of a name in a command.
@@ -100,24 +100,24 @@ func orElse(problems []string, text string) []string {
 }
 
 // Lag returns the age of the oldest pending row, or 0 if none is known.
-func (s *Report) Lag() time.Duration {
-	if s.Oldest == nil || s.Pending != nil && *s.Pending == 0 {
+func (r *Report) Lag() time.Duration {
+	if r.Oldest == nil || r.Pending != nil && *r.Pending == 0 {
 		return 0
 	}
-	return time.Duration(*s.Oldest * float64(time.Second))
+	return time.Duration(*r.Oldest * float64(time.Second))
 }
 
 // SlotLag returns the lag of the slot in time, or 0 if none is known.
-func (s *Report) SlotLag() time.Duration {
-	if s.Slot == nil || s.LagSeconds == nil {
+func (r *Report) SlotLag() time.Duration {
+	if r.Slot == nil || r.LagSeconds == nil {
 		return 0
 	}
-	return time.Duration(*s.LagSeconds * float64(time.Second))
+	return time.Duration(*r.LagSeconds * float64(time.Second))
 }
 
 // deadLetters returns the number of dead letters that need an operator, unlike those of a paused topic.
-func (s *Report) deadLetters() (rows int64) {
-	for _, group := range s.DeadLetters {
+func (r *Report) deadLetters() (rows int64) {
+	for _, group := range r.DeadLetters {
 		if group.Reason != string(settle.Paused) {
 			rows += group.Rows
 		}
@@ -127,19 +127,19 @@ func (s *Report) deadLetters() (rows int64) {
 
 // measuredLag returns the lag at the time of the count. A relay adds the time since then, although
 // another relay may have published the row.
-func (s *Report) measuredLag(now time.Time) time.Duration {
-	if s.Counted == nil {
-		return s.Lag()
+func (r *Report) measuredLag(now time.Time) time.Duration {
+	if r.Counted == nil {
+		return r.Lag()
 	}
-	return s.Lag() - max(0, now.Sub(*s.Counted))
+	return r.Lag() - max(0, now.Sub(*r.Counted))
 }
 
 // rank orders classified reports: problems by urgency, then busy pipelines, then the rest.
-func (s *Report) rank(now time.Time) int {
-	if s.measuredLag(now) > busyLimit {
-		return min(stateRank(s.State), len(problemStates))
+func (r *Report) rank(now time.Time) int {
+	if r.measuredLag(now) > busyLimit {
+		return min(stateRank(r.State), len(problemStates))
 	}
-	return stateRank(s.State)
+	return stateRank(r.State)
 }
 
 func stateRank(state string) int {

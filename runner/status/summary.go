@@ -108,16 +108,16 @@ func (sum *Summary) add(s *Report) {
 }
 
 // PollingReason returns why the pipeline polls although it is allowed to stream, or "".
-func (s *Report) PollingReason() string {
-	if s.Poll == nil || s.Poll.Because == "" {
+func (r *Report) PollingReason() string {
+	if r.Poll == nil || r.Poll.Because == "" {
 		return ""
 	}
-	return s.Why
+	return r.Why
 }
 
 // matches takes a filter in lower case.
-func (s *Report) matches(filter string) bool {
-	return slices.ContainsFunc([]string{s.Name(), s.Database, s.Table, s.State, s.Problem}, func(text string) bool {
+func (r *Report) matches(filter string) bool {
+	return slices.ContainsFunc([]string{r.Name(), r.Database, r.Table, r.State, r.Problem}, func(text string) bool {
 		return strings.Contains(strings.ToLower(text), filter)
 	})
 }

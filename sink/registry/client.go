@@ -108,8 +108,8 @@ func (t registryTransport) RoundTrip(req *http.Request) (*http.Response, error) 
 // SchemaType loads the schema for a topic and record name as the producer does, and returns JSON,
 // AVRO or PROTOBUF. If the error wraps ErrNoSchema, the producer would reject such records. After
 // any other error they would wait.
-func (r *Client) SchemaType(ctx context.Context, topic, record string) (string, error) {
-	s, err := r.Lookup(ctx, topic, record, nil)
+func (c *Client) SchemaType(ctx context.Context, topic, record string) (string, error) {
+	s, err := c.Lookup(ctx, topic, record, nil)
 	if err != nil {
 		return "", err
 	}
@@ -121,12 +121,12 @@ func (r *Client) SchemaType(ctx context.Context, topic, record string) (string, 
 
 // fetch returns a version of a subject, which may be latestVersion. The result's Subject includes
 // the context, which the registry may have chosen: it searches all for a subject that has none.
-func (r *Client) fetch(ctx context.Context, subject string, version int) (sr.SubjectSchema, error) {
-	found, err := r.request("subject "+subject, func(client *sr.Client) (sr.SubjectSchema, error) {
+func (c *Client) fetch(ctx context.Context, subject string, version int) (sr.SubjectSchema, error) {
+	found, err := c.request("subject "+subject, func(client *sr.Client) (sr.SubjectSchema, error) {
 		return client.SchemaByVersion(ctx, subject, version)
 	})
 	if err == nil {
-		r.readable = subject
+		c.readable = subject
 	}
 
 	found.Subject = inContextOf(subject, found.Subject)
@@ -135,32 +135,32 @@ func (r *Client) fetch(ctx context.Context, subject string, version int) (sr.Sub
 
 // DeniesOnlySome reports whether err denies a subject while the registry still serves another. Revoked credentials can
 // give the same status for all. The result is false if no subject has been read yet.
-func (r *Client) DeniesOnlySome(ctx context.Context, err error) bool {
+func (c *Client) DeniesOnlySome(ctx context.Context, err error) bool {
 	const probeInterval = 4 * time.Second
-	if !errors.Is(err, errForbidden) || r.readable == "" {
+	if !errors.Is(err, errForbidden) || c.readable == "" {
 		return false
 	}
-	if time.Since(r.probedAt) >= probeInterval {
-		_, r.probeErr = r.fetch(ctx, r.readable, latestVersion)
-		r.probedAt = time.Now()
+	if time.Since(c.probedAt) >= probeInterval {
+		_, c.probeErr = c.fetch(ctx, c.readable, latestVersion)
+		c.probedAt = time.Now()
 	}
-	return r.probeErr == nil
+	return c.probeErr == nil
 }
 
 // fetchReference returns a schema that the subject parent refers to. As in Confluent's own clients,
 // it is in the parent's context by default, and may have been soft-deleted.
-func (r *Client) fetchReference(ctx context.Context, parent string, ref sr.SchemaReference) (sr.SubjectSchema, error) {
+func (c *Client) fetchReference(ctx context.Context, parent string, ref sr.SchemaReference) (sr.SubjectSchema, error) {
 	if ref.Version != latestVersion {
 		ctx = sr.WithParams(ctx, sr.ShowDeleted)
 	}
-	return r.fetch(ctx, inContextOf(parent, ref.Subject), ref.Version)
+	return c.fetch(ctx, inContextOf(parent, ref.Subject), ref.Version)
 }
 
 // request tries each endpoint in turn. what names the schema in errors.
-func (r *Client) request(what string, get func(*sr.Client) (sr.SubjectSchema, error)) (sr.SubjectSchema, error) {
+func (c *Client) request(what string, get func(*sr.Client) (sr.SubjectSchema, error)) (sr.SubjectSchema, error) {
 	var errs []error
-	for range r.endpoints {
-		e := r.endpoints[r.current]
+	for range c.endpoints {
+		e := c.endpoints[c.current]
 		found, err := get(e.client)
 		switch {
 		case notRegistered(err):
@@ -172,7 +172,7 @@ func (r *Client) request(what string, get func(*sr.Client) (sr.SubjectSchema, er
 		}
 
 		errs = append(errs, fmt.Errorf("read %s from the schema registry at %s: %w", what, e.host, withRegistryHint(err)))
-		r.current = (r.current + 1) % len(r.endpoints)
+		c.current = (c.current + 1) % len(c.endpoints)
 	}
 	return sr.SubjectSchema{}, errors.Join(errs...)
 }

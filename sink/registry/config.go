@@ -30,17 +30,17 @@ type Config struct {
 }
 
 // Validate reports invalid settings. Its errors never contain credentials.
-func (s Config) Validate() []error {
+func (c Config) Validate() []error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
-	if s.URL == "" {
+	if c.URL == "" {
 		for _, setting := range []struct {
 			name string
 			set  bool
 		}{
-			{"CHECK", s.Check}, {"REGISTRY_TOKEN", s.Token.IsSet()}, {"REGISTRY_CA_FILE", s.CAFile != ""},
-			{"REGISTRY_CERT_FILE", s.CertFile != ""}, {"REGISTRY_KEY_FILE", s.KeyFile != ""},
-			{"REGISTRY_HEADERS", s.Headers != ""}, {"RECORD", s.Record != ""}, {"VERSION", s.Version != ""},
+			{"CHECK", c.Check}, {"REGISTRY_TOKEN", c.Token.IsSet()}, {"REGISTRY_CA_FILE", c.CAFile != ""},
+			{"REGISTRY_CERT_FILE", c.CertFile != ""}, {"REGISTRY_KEY_FILE", c.KeyFile != ""},
+			{"REGISTRY_HEADERS", c.Headers != ""}, {"RECORD", c.Record != ""}, {"VERSION", c.Version != ""},
 		} {
 			if setting.set {
 				bad("ROUTER_SCHEMA_%s needs a schema registry: set ROUTER_SCHEMA_REGISTRY_URL", setting.name)
@@ -49,65 +49,65 @@ func (s Config) Validate() []error {
 		return errs
 	}
 
-	addresses, err := s.addresses()
+	addresses, err := c.addresses()
 	if err != nil {
 		return []error{err}
 	}
-	if addresses[0].User != nil && s.Token.IsSet() {
+	if addresses[0].User != nil && c.Token.IsSet() {
 		bad("ROUTER_SCHEMA_REGISTRY_TOKEN conflicts with the credentials in ROUTER_SCHEMA_REGISTRY_URL: remove one of them")
 	}
-	if s.Token.ContainsAny(" \t\r\n") {
+	if c.Token.ContainsAny(" \t\r\n") {
 		bad("ROUTER_SCHEMA_REGISTRY_TOKEN contains whitespace: set the token alone, without the word Bearer")
 	}
 
-	headers, err := s.headers()
+	headers, err := c.headers()
 	if err != nil {
 		errs = append(errs, err)
 	}
-	if headers.Get("Authorization") != "" && (addresses[0].User != nil || s.Token.IsSet()) {
+	if headers.Get("Authorization") != "" && (addresses[0].User != nil || c.Token.IsSet()) {
 		bad("ROUTER_SCHEMA_REGISTRY_HEADERS: Authorization conflicts with ROUTER_SCHEMA_REGISTRY_TOKEN or the credentials in the URL: remove one of them")
 	}
 
 	for _, u := range addresses {
-		if u.Scheme == "http" && (s.CAFile != "" || s.CertFile != "") {
+		if u.Scheme == "http" && (c.CAFile != "" || c.CertFile != "") {
 			bad("ROUTER_SCHEMA_REGISTRY_URL: certificate files are set, but %s does not use TLS: use https://", u.Host)
 		}
 	}
 
-	errs = append(errs, s.validateSubjects()...)
-	if s.MaxAge() < time.Second {
-		bad("ROUTER_SCHEMA_REFRESH: %v is out of range: 1s or more", s.Refresh)
+	errs = append(errs, c.validateSubjects()...)
+	if c.MaxAge() < time.Second {
+		bad("ROUTER_SCHEMA_REFRESH: %v is out of range: 1s or more", c.Refresh)
 	}
 
-	return append(errs, s.tls().Validate()...)
+	return append(errs, c.tls().Validate()...)
 }
 
 // CheckFormat rejects a ROUTER_FORMAT whose consumers cannot read values with a schema id.
-func (s Config) CheckFormat(format string) error {
-	if s.URL != "" && format == "cloudevents-json" {
+func (c Config) CheckFormat(format string) error {
+	if c.URL != "" && format == "cloudevents-json" {
 		return errors.New("ROUTER_SCHEMA_REGISTRY_URL cannot be combined with ROUTER_FORMAT=cloudevents-json, " +
 			"whose values must be plain JSON: set ROUTER_FORMAT=cloudevents, or unset the registry and run walrelay accept")
 	}
 	return nil
 }
 
-func (s Config) MaxAge() time.Duration { return cmp.Or(s.Refresh, 10*time.Second) }
+func (c Config) MaxAge() time.Duration { return cmp.Or(c.Refresh, 10*time.Second) }
 
-func (s Config) tls() auth.TLSConfig {
-	return auth.TLSConfig{Enabled: true, CAFile: s.CAFile, CertFile: s.CertFile, KeyFile: s.KeyFile}.WithPrefix("ROUTER_SCHEMA_REGISTRY")
+func (c Config) tls() auth.TLSConfig {
+	return auth.TLSConfig{Enabled: true, CAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile}.WithPrefix("ROUTER_SCHEMA_REGISTRY")
 }
 
 // headerItem matches name=value, with the characters that HTTP allows in each.
 var headerItem = regexp.MustCompile(`^\s*([\w!#$%&'*+.^|~-]+)\s*=\s*([!-~](?:[ -~]*[!-~])?)\s*$`)
 
 // headers parses Headers. Its errors do not quote the text, which may hold credentials.
-func (s Config) headers() (http.Header, error) {
-	if s.Headers == "" {
+func (c Config) headers() (http.Header, error) {
+	if c.Headers == "" {
 		return nil, nil
 	}
 
 	headers := http.Header{}
-	for i, item := range strings.Split(s.Headers, ",") {
+	for i, item := range strings.Split(c.Headers, ",") {
 		match := headerItem.FindStringSubmatch(item)
 		if match == nil {
 			return nil, fmt.Errorf("ROUTER_SCHEMA_REGISTRY_HEADERS: item %d is not a header: write name=value,name=value in printable ASCII", i+1)
@@ -125,10 +125,10 @@ func (s Config) headers() (http.Header, error) {
 var nextAddress = regexp.MustCompile(`(?i),\s*(https?://)`)
 
 // addresses parses URL. An address without credentials uses the last ones in the list.
-func (s Config) addresses() ([]*url.URL, error) {
+func (c Config) addresses() ([]*url.URL, error) {
 	var all []*url.URL
 	var shared *url.Userinfo
-	for address := range strings.SplitSeq(nextAddress.ReplaceAllString(s.URL, "\x00$1"), "\x00") {
+	for address := range strings.SplitSeq(nextAddress.ReplaceAllString(c.URL, "\x00$1"), "\x00") {
 		scheme, rest, _ := strings.Cut(strings.TrimSpace(address), "://")
 		// Credentials are split off first: url.Parse rejects the slashes of a base64 secret.
 		at := strings.LastIndex(rest, "@")
@@ -152,8 +152,8 @@ func (s Config) addresses() ([]*url.URL, error) {
 }
 
 // PublicURL returns URL without the credentials and parameters.
-func (s Config) PublicURL() string {
-	all, _ := s.addresses() // Validate reports the error
+func (c Config) PublicURL() string {
+	all, _ := c.addresses() // Validate reports the error
 	var public []string
 	for _, u := range all {
 		public = append(public, u.Scheme+"://"+u.Host+strings.TrimRight(u.Path, "/"))

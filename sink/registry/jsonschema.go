@@ -16,7 +16,7 @@ import (
 const maxSchemaDocuments = 256
 
 // compile builds the validator of a schema. An error that retrying cannot fix wraps ErrNoSchema.
-func (r *Client) compile(ctx context.Context, subject string, root sr.SubjectSchema) (*jsonschema.Schema, error) {
+func (c *Client) compile(ctx context.Context, subject string, root sr.SubjectSchema) (*jsonschema.Schema, error) {
 	unusable := func(err error) error {
 		return fmt.Errorf("%w: subject %s cannot be used for validation: %v: correct the schema, or set ROUTER_SCHEMA_CHECK=false", ErrNoSchema, subject, err)
 	}
@@ -53,7 +53,7 @@ func (r *Client) compile(ctx context.Context, subject string, root sr.SubjectSch
 			}
 
 			parent := documents[i].schema.Subject
-			found, err := r.fetchReference(ctx, parent, ref)
+			found, err := c.fetchReference(ctx, parent, ref)
 			if errors.Is(err, errNotRegistered) {
 				return nil, unusable(fmt.Errorf("it references version %d of %s, which is not registered", ref.Version, inContextOf(parent, ref.Subject)))
 			}

@@ -27,14 +27,14 @@ type Schema struct {
 }
 
 // lookup returns the schema for a topic and record name. It reuses cached if the id is unchanged.
-func (r *Client) Lookup(ctx context.Context, topic, record string, cached *Schema) (*Schema, error) {
-	subject := r.cfg.subject(topic, record)
-	if r.cfg.recordTemplate() != "" && !recordName().MatchString(record) {
+func (c *Client) Lookup(ctx context.Context, topic, record string, cached *Schema) (*Schema, error) {
+	subject := c.cfg.subject(topic, record)
+	if c.cfg.recordTemplate() != "" && !recordName().MatchString(record) {
 		return &Schema{Reason: fmt.Errorf("%w: %.100q is not a valid record name: correct the row or ROUTER_SCHEMA_RECORD", ErrNoSchema, record)}, nil
 	}
 
-	version := r.versions.of(subject)
-	found, err := r.fetch(ctx, subject, version)
+	version := c.versions.of(subject)
+	found, err := c.fetch(ctx, subject, version)
 	switch {
 	case errors.Is(err, errNotRegistered) && version != latestVersion:
 		return &Schema{Reason: fmt.Errorf("%w: version %d of subject %s is not in the schema registry: register it, or correct ROUTER_SCHEMA_VERSION",
@@ -51,9 +51,9 @@ func (r *Client) Lookup(ctx context.Context, topic, record string, cached *Schem
 	binary.BigEndian.PutUint32(s.Prefix[1:], uint32(found.ID))
 
 	if found.Type != sr.TypeJSON {
-		s.Encoder, err = r.newEncoder(ctx, "subject "+subject, found, record)
-	} else if r.cfg.Check {
-		s.Validator, err = r.compile(ctx, subject, found)
+		s.Encoder, err = c.newEncoder(ctx, "subject "+subject, found, record)
+	} else if c.cfg.Check {
+		s.Validator, err = c.compile(ctx, subject, found)
 	}
 
 	if errors.Is(err, ErrNoSchema) {
@@ -68,16 +68,16 @@ type EncodeFunc func(dst, payload []byte) ([]byte, error)
 
 // EncoderByID reproduces what the producer writes with the given schema and record name. The error
 // wraps ErrNoSchema if the id is not that of a usable Avro or Protobuf schema.
-func (r *Client) EncoderByID(ctx context.Context, id int, record string) (EncodeFunc, error) {
+func (c *Client) EncoderByID(ctx context.Context, id int, record string) (EncodeFunc, error) {
 	name := fmt.Sprint("schema ", id)
 
 	// Each context has its own ids.
-	schemaContext := contextOf(r.cfg.subject("{topic}", record))
+	schemaContext := contextOf(c.cfg.subject("{topic}", record))
 	if strings.Contains(schemaContext, "{topic}") {
 		return nil, fmt.Errorf("cannot look up %s, because the context in ROUTER_SCHEMA_SUBJECT depends on the topic", name)
 	}
 
-	found, err := r.request(name, func(client *sr.Client) (sr.SubjectSchema, error) {
+	found, err := c.request(name, func(client *sr.Client) (sr.SubjectSchema, error) {
 		s, err := client.SchemaByID(sr.WithParams(ctx, sr.Subject(schemaContext)), id)
 		return sr.SubjectSchema{Subject: schemaContext, Schema: s}, err
 	})
@@ -88,7 +88,7 @@ func (r *Client) EncoderByID(ctx context.Context, id int, record string) (Encode
 		return nil, err
 	}
 
-	encoder, err := r.newEncoder(ctx, name, found, record)
+	encoder, err := c.newEncoder(ctx, name, found, record)
 	if err != nil {
 		return nil, err
 	}
@@ -97,8 +97,8 @@ func (r *Client) EncoderByID(ctx context.Context, id int, record string) (Encode
 }
 
 // newEncoder compiles an Avro or Protobuf schema. name identifies it in errors.
-func (r *Client) newEncoder(ctx context.Context, name string, root sr.SubjectSchema, record string) (*serde.Encoder, error) {
-	references, err := r.references(ctx, name, root, map[string]bool{})
+func (c *Client) newEncoder(ctx context.Context, name string, root sr.SubjectSchema, record string) (*serde.Encoder, error) {
+	references, err := c.references(ctx, name, root, map[string]bool{})
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +118,7 @@ func (r *Client) newEncoder(ctx context.Context, name string, root sr.SubjectSch
 
 // references returns the transitive references of s whose names are not in seen, in dependency
 // order. If two have the same name, the first applies, as it does in the registry and for consumers.
-func (r *Client) references(ctx context.Context, name string, s sr.SubjectSchema, seen map[string]bool) ([]serde.Source, error) {
+func (c *Client) references(ctx context.Context, name string, s sr.SubjectSchema, seen map[string]bool) ([]serde.Source, error) {
 	var all []serde.Source
 	for _, ref := range s.References {
 		if seen[ref.Name] {
@@ -130,7 +130,7 @@ func (r *Client) references(ctx context.Context, name string, s sr.SubjectSchema
 			return nil, fmt.Errorf("%w: %s consists of more than %d schemas: merge some of them", ErrNoSchema, name, maxSchemaDocuments)
 		}
 
-		found, err := r.fetchReference(ctx, s.Subject, ref)
+		found, err := c.fetchReference(ctx, s.Subject, ref)
 		if errors.Is(err, errNotRegistered) {
 			return nil, fmt.Errorf("%w: %s references version %d of %s: register it", ErrNoSchema, name, ref.Version, inContextOf(s.Subject, ref.Subject))
 		}
@@ -138,7 +138,7 @@ func (r *Client) references(ctx context.Context, name string, s sr.SubjectSchema
 			return nil, err
 		}
 
-		nested, err := r.references(ctx, name, found, seen)
+		nested, err := c.references(ctx, name, found, seen)
 		if err != nil {
 			return nil, err
 		}

@@ -14,8 +14,8 @@ import (
 // recordName restricts text from rows before it becomes part of a subject and a URL path.
 var recordName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^\w[\w.-]{0,254}$`) })
 
-func (s Config) subject(topic, record string) string {
-	return strings.NewReplacer("{topic}", topic, "{record}", record).Replace(cmp.Or(s.Subject, "{topic}-value"))
+func (c Config) subject(topic, record string) string {
+	return strings.NewReplacer("{topic}", topic, "{record}", record).Replace(cmp.Or(c.Subject, "{topic}-value"))
 }
 
 // contextPrefix starts a subject that names its schema context, as in ":.shop:orders-value".
@@ -38,16 +38,16 @@ func inContextOf(parent, subject string) string {
 	return contextOf(parent) + subject
 }
 
-func (s Config) recordTemplate() string {
-	if s.Record == "" && strings.Contains(s.Subject, "{record}") {
+func (c Config) recordTemplate() string {
+	if c.Record == "" && strings.Contains(c.Subject, "{record}") {
 		return "{event_type}"
 	}
-	return s.Record
+	return c.Record
 }
 
 // AppendRecordName appends the name that ROUTER_SCHEMA_RECORD gives a routed record, if any.
-func (s Config) AppendRecordName(dst []byte, rec *router.Record) []byte {
-	for rest := s.recordTemplate(); rest != ""; {
+func (c Config) AppendRecordName(dst []byte, rec *router.Record) []byte {
+	for rest := c.recordTemplate(); rest != ""; {
 		if after, ok := strings.CutPrefix(rest, "{event_type}"); ok {
 			dst = append(dst, rec.EventType...)
 			rest = after
@@ -62,18 +62,18 @@ func (s Config) AppendRecordName(dst []byte, rec *router.Record) []byte {
 	return dst
 }
 
-func (s Config) validateSubjects() (errs []error) {
-	if strings.ContainsAny(s.subject("topic", "Record"), "{}") {
-		errs = append(errs, fmt.Errorf("ROUTER_SCHEMA_SUBJECT: %q has an unknown placeholder: use {topic} and {record}", s.Subject))
+func (c Config) validateSubjects() (errs []error) {
+	if strings.ContainsAny(c.subject("topic", "Record"), "{}") {
+		errs = append(errs, fmt.Errorf("ROUTER_SCHEMA_SUBJECT: %q has an unknown placeholder: use {topic} and {record}", c.Subject))
 	}
 
 	example := router.Record{EventType: []byte("Created"), AggregateType: []byte("Order")}
-	if s.Record != "" && !recordName().Match(s.AppendRecordName(nil, &example)) {
+	if c.Record != "" && !recordName().Match(c.AppendRecordName(nil, &example)) {
 		errs = append(errs,
-			fmt.Errorf("ROUTER_SCHEMA_RECORD: %q is not a record name: use letters, digits, dots, hyphens, underscores, {event_type} and {aggregate_type}", s.Record))
+			fmt.Errorf("ROUTER_SCHEMA_RECORD: %q is not a record name: use letters, digits, dots, hyphens, underscores, {event_type} and {aggregate_type}", c.Record))
 	}
 
-	if _, err := parseVersions(s.Version); err != nil {
+	if _, err := parseVersions(c.Version); err != nil {
 		errs = append(errs, err)
 	}
 

@@ -95,16 +95,16 @@ type freezable struct {
 	address string
 }
 
-func (c *freezable) Write(p []byte) (int, error) {
-	if c.network.is(c.address, frozen) {
+func (f *freezable) Write(p []byte) (int, error) {
+	if f.network.is(f.address, frozen) {
 		return len(p), nil
 	}
-	return c.Conn.Write(p)
+	return f.Conn.Write(p)
 }
 
 // Read returns the error of a closed socket instead of a pipe's.
-func (c *freezable) Read(p []byte) (int, error) {
-	n, err := c.Conn.Read(p)
+func (f *freezable) Read(p []byte) (int, error) {
+	n, err := f.Conn.Read(p)
 	if errors.Is(err, io.ErrClosedPipe) {
 		err = net.ErrClosed
 	}

@@ -70,32 +70,32 @@ type stream struct {
 	end    pglogrepl.LSN // end LSN of the last commit
 }
 
-func (r *stream) run() error {
-	if err := r.status(); err != nil {
+func (s *stream) run() error {
+	if err := s.status(); err != nil {
 		return err
 	}
 
-	for r.seen.inserts < r.wanted {
-		typ, msg, large, err := r.wire.Next()
+	for s.seen.inserts < s.wanted {
+		typ, msg, large, err := s.wire.Next()
 		switch {
 		case errors.Is(err, walsender.ErrDeadline):
-			err = r.status()
+			err = s.status()
 		case err != nil:
 			err = fmt.Errorf("read the stream: %w", err)
 		case large > 0:
-			err = r.skip(large)
+			err = s.skip(large)
 		default:
-			err = r.count(typ, msg)
+			err = s.count(typ, msg)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return r.status()
+	return s.status()
 }
 
 // count counts inserts. It decodes only Begin and Commit messages.
-func (r *stream) count(typ byte, msg []byte) error {
+func (s *stream) count(typ byte, msg []byte) error {
 	switch {
 	case typ == 'E':
 		return fmt.Errorf("stream: %w", walsender.ServerError(msg))
@@ -103,7 +103,7 @@ func (r *stream) count(typ byte, msg []byte) error {
 		return nil
 	}
 
-	data, err := r.wire.Data(msg)
+	data, err := s.wire.Data(msg)
 	if err != nil {
 		return err
 	}
@@ -117,43 +117,43 @@ func (r *stream) count(typ byte, msg []byte) error {
 		if err := begin.Decode(data[1:]); err != nil {
 			return err
 		}
-		r.wire.Committed(begin.CommitTime)
+		s.wire.Committed(begin.CommitTime)
 	case pglogrepl.MessageTypeInsert:
-		r.insert()
+		s.insert()
 	case pglogrepl.MessageTypeCommit:
 		var commit pglogrepl.CommitMessage
 		if err := commit.Decode(data[1:]); err != nil {
 			return err
 		}
-		r.end = commit.TransactionEndLSN
+		s.end = commit.TransactionEndLSN
 	}
 	return nil
 }
 
-func (r *stream) insert() {
-	r.seen.inserts++
-	if r.seen.inserts == 1 {
-		r.seen.first = time.Now()
+func (s *stream) insert() {
+	s.seen.inserts++
+	if s.seen.inserts == 1 {
+		s.seen.first = time.Now()
 	}
-	if r.seen.inserts == r.wanted {
-		r.seen.last = time.Now()
+	if s.seen.inserts == s.wanted {
+		s.seen.last = time.Now()
 	}
 }
 
 // skip discards a message too large for Next to buffer. Only inserts reach that size.
-func (r *stream) skip(n int) error {
-	if _, err := io.CopyN(io.Discard, r.wire.Large(r.status), int64(n)); err != nil {
+func (s *stream) skip(n int) error {
+	if _, err := io.CopyN(io.Discard, s.wire.Large(s.status), int64(n)); err != nil {
 		return fmt.Errorf("read the stream: %w", err)
 	}
-	r.insert()
+	s.insert()
 	return nil
 }
 
 // status confirms what was read and sets the deadline of the next status.
-func (r *stream) status() error {
+func (s *stream) status() error {
 	now := time.Now()
-	if err := r.wire.SendStatus(r.end, r.end, now, false); err != nil {
+	if err := s.wire.SendStatus(s.end, s.end, now, false); err != nil {
 		return fmt.Errorf("send status: %w", err)
 	}
-	return r.wire.SetReadDeadline(now.Add(statusInterval))
+	return s.wire.SetReadDeadline(now.Add(statusInterval))
 }

@@ -37,10 +37,10 @@ func (d *database) startLoad(ctx context.Context, rate int) *workload {
 
 // stop stops the writers and returns the number of committed rows, and err joined with their
 // errors.
-func (l *workload) stop(err error) (int, error) {
-	l.end()
-	err = errors.Join(err, l.group.Wait())
-	return int(l.committed.Load()), err
+func (w *workload) stop(err error) (int, error) {
+	w.end()
+	err = errors.Join(err, w.group.Wait())
+	return int(w.committed.Load()), err
 }
 
 // load commits at a steady pace until ctx is done. Rows are numbered per writer so that a consumer

@@ -41,7 +41,7 @@ type launch struct {
 type starter func(ctx context.Context, r launch, p *process) error
 
 // service returns the topic prefix. Each run has its own topic, so end offsets count its records.
-func (r launch) service() string { return strings.ReplaceAll(r.slot, "_", "-") }
+func (l launch) service() string { return strings.ReplaceAll(l.slot, "_", "-") }
 
 // start creates the topic and starts the process.
 func (b *bench) start(ctx context.Context, r launch) (*process, error) {

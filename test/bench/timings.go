@@ -27,31 +27,31 @@ func newTimings(began time.Time, n int) *timings {
 	return f
 }
 
-func (f *timings) markSent(i int) { f.sent[i].Store(int64(time.Since(f.began))) }
+func (t *timings) markSent(i int) { t.sent[i].Store(int64(time.Since(t.began))) }
 
-func (f *timings) markReceived(i int, at time.Time) {
-	if f.seen[i].CompareAndSwap(0, int64(at.Sub(f.began))) {
-		f.missing.Add(-1)
+func (t *timings) markReceived(i int, at time.Time) {
+	if t.seen[i].CompareAndSwap(0, int64(at.Sub(t.began))) {
+		t.missing.Add(-1)
 	}
 }
 
-// part returns n of the events, numbered from 0. It shares their times with f, but not the count of missing events.
-func (f *timings) part(from, n int) *timings {
-	return &timings{began: f.began, sent: f.sent[from : from+n], seen: f.seen[from : from+n]}
+// part returns n of the events, numbered from 0. It shares their times with t, but not the count of missing events.
+func (t *timings) part(from, n int) *timings {
+	return &timings{began: t.began, sent: t.sent[from : from+n], seen: t.seen[from : from+n]}
 }
 
 // committed returns the number of events before the first one that has not been sent.
-func (f *timings) committed() (n int) {
-	for n < len(f.sent) && f.sent[n].Load() != 0 {
+func (t *timings) committed() (n int) {
+	for n < len(t.sent) && t.sent[n].Load() != 0 {
 		n++
 	}
 	return n
 }
 
 // unseen counts the events that have not arrived.
-func (f *timings) unseen() (n int) {
-	for i := range f.seen {
-		if f.seen[i].Load() == 0 {
+func (t *timings) unseen() (n int) {
+	for i := range t.seen {
+		if t.seen[i].Load() == 0 {
 			n++
 		}
 	}
@@ -60,10 +60,10 @@ func (f *timings) unseen() (n int) {
 
 // summary returns the latency percentiles of the events numbered from and higher. A record that
 // arrived before its COMMIT returned counts as 1 µs.
-func (f *timings) summary(from int) percentiles {
+func (t *timings) summary(from int) percentiles {
 	h := hdrhistogram.New(1, int64(5*time.Minute/time.Microsecond), 3)
-	for i := from; i < len(f.sent); i++ {
-		us := (f.seen[i].Load() - f.sent[i].Load()) / 1000
+	for i := from; i < len(t.sent); i++ {
+		us := (t.seen[i].Load() - t.sent[i].Load()) / 1000
 		_ = h.RecordValue(max(us, 1)) // cannot fail: arriveWait keeps values in range
 	}
 

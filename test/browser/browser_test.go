@@ -93,47 +93,47 @@ func startBrowser(t *testing.T) context.Context {
 }
 
 // serve runs the relay's HTTP server until the test ends, and returns its address.
-func (b *tab) serve() string {
+func (tb *tab) serve() string {
 	server := http.New(config.HTTP{Addr: "127.0.0.1:0"}, http.Handler(http.Options{
 		Metrics: prometheus.NewRegistry(),
-		Status:  func() any { return b.report.Load().Body() },
+		Status:  func() any { return tb.report.Load().Body() },
 	}))
 	if err := server.Listen(); err != nil {
-		b.t.Fatal(err)
+		tb.t.Fatal(err)
 	}
 
 	done := make(chan error, 1)
-	go func() { done <- server.Run(b.t.Context()) }()
-	b.t.Cleanup(func() {
+	go func() { done <- server.Run(tb.t.Context()) }()
+	tb.t.Cleanup(func() {
 		if err := <-done; err != nil {
-			b.t.Error(err)
+			tb.t.Error(err)
 		}
 	})
 	return server.Addr().String()
 }
 
 // eval returns the value of a JavaScript expression as a string.
-func (b *tab) eval(expression string) string {
-	b.t.Helper()
-	value, err := chromedp.Run(b.ctx, chromedp.Evaluate[string]("String("+expression+")"))
+func (tb *tab) eval(expression string) string {
+	tb.t.Helper()
+	value, err := chromedp.Run(tb.ctx, chromedp.Evaluate[string]("String("+expression+")"))
 	if err != nil {
-		b.t.Fatalf("%s: %v", expression, err)
+		tb.t.Fatalf("%s: %v", expression, err)
 	}
 	return value
 }
 
-func (b *tab) expect(expression, want string) {
-	b.t.Helper()
-	if got := b.eval(expression); got != want {
-		b.t.Errorf("%s is %q, want %q", expression, got, want)
+func (tb *tab) expect(expression, want string) {
+	tb.t.Helper()
+	if got := tb.eval(expression); got != want {
+		tb.t.Errorf("%s is %q, want %q", expression, got, want)
 	}
 }
 
 // await waits until the page shows all the texts, and returns its whole text.
-func (b *tab) await(texts ...string) (shown string) {
-	b.t.Helper()
-	harness.Retry(b.t, 30*time.Second, func() error {
-		shown = b.eval("document.body.innerText")
+func (tb *tab) await(texts ...string) (shown string) {
+	tb.t.Helper()
+	harness.Retry(tb.t, 30*time.Second, func() error {
+		shown = tb.eval("document.body.innerText")
 		for _, text := range texts {
 			if !strings.Contains(shown, text) {
 				return errors.New("the page lacks " + text + ":\n" + shown)
@@ -145,11 +145,11 @@ func (b *tab) await(texts ...string) (shown string) {
 }
 
 // expectCode checks the contents of all visible code boxes.
-func (b *tab) expectCode(want ...string) {
-	b.t.Helper()
+func (tb *tab) expectCode(want ...string) {
+	tb.t.Helper()
 	var got []string
-	boxes := b.eval(`JSON.stringify([...document.querySelectorAll("code")].filter(e => e.checkVisibility()).map(e => e.textContent))`)
+	boxes := tb.eval(`JSON.stringify([...document.querySelectorAll("code")].filter(e => e.checkVisibility()).map(e => e.textContent))`)
 	if err := json.Unmarshal([]byte(boxes), &got); err != nil || strings.Join(got, "|") != strings.Join(want, "|") {
-		b.t.Errorf("the code boxes hold %s, want %q", boxes, want)
+		tb.t.Errorf("the code boxes hold %s, want %q", boxes, want)
 	}
 }

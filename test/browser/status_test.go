@@ -77,16 +77,16 @@ func TestSelectionAndFocusSurviveARefresh(t *testing.T) {
 var liveClaim = regexp.MustCompile(`streaming for|\bago\b|\bnow\b|\bready\b|no problems|undefined|NaN`)
 
 // expectNoLiveClaim waits for the banner, and checks the rest of the page.
-func (b *tab) expectNoLiveClaim() {
-	b.t.Helper()
-	shown := b.await("The relay is not responding")
-	banner := b.eval(`document.getElementById("banner").innerText`)
+func (tb *tab) expectNoLiveClaim() {
+	tb.t.Helper()
+	shown := tb.await("The relay is not responding")
+	banner := tb.eval(`document.getElementById("banner").innerText`)
 	if claim := liveClaim.FindString(strings.Replace(shown, banner, "", 1)); claim != "" {
-		b.t.Errorf("the page says %q:\n%s", claim, shown)
+		tb.t.Errorf("the page says %q:\n%s", claim, shown)
 	}
 
-	b.expect(`document.title.startsWith("unreachable")`, "true")
-	b.expect(`document.querySelector("[role=status]").innerText`, "unreachable")
+	tb.expect(`document.title.startsWith("unreachable")`, "true")
+	tb.expect(`document.querySelector("[role=status]").innerText`, "unreachable")
 }
 
 func TestPageOfAStoppedRelayMakesNoLiveClaim(t *testing.T) {

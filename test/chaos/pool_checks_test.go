@@ -19,8 +19,8 @@ import (
 func (e tenantEvent) required() bool { return !slices.Contains(e.tenant.mu.pending, e.EventID) }
 
 // awaitDelivery waits until the required events that are committed now are on Kafka.
-func (w *fleet) awaitDelivery() {
-	events := w.events()
+func (f *fleet) awaitDelivery() {
+	events := f.events()
 	began := time.Now()
 	missing := map[outbox.EventID]tenantEvent{}
 	for _, e := range events {
@@ -30,7 +30,7 @@ func (w *fleet) awaitDelivery() {
 	}
 
 	seen := 0
-	_, err := w.f.Consumer(w.t).Until(fixture.Within(w.t, recoverLimit), func(all []*kgo.Record) bool {
+	_, err := f.f.Consumer(f.t).Until(fixture.Within(f.t, recoverLimit), func(all []*kgo.Record) bool {
 		for _, r := range oracle.FromRecords(all[seen:]) {
 			delete(missing, r.EventID)
 		}
@@ -42,9 +42,9 @@ func (w *fleet) awaitDelivery() {
 		for _, e := range missing {
 			byTenant[strings.Join(e.tenant.mu.names, ">")]++
 		}
-		w.t.Fatalf("%s: events are missing, by tenant: %v: %v", delivered, byTenant, err)
+		f.t.Fatalf("%s: events are missing, by tenant: %v: %v", delivered, byTenant, err)
 	}
-	w.log("%-28s %d events written, recovered in %.1f s", "", len(events), time.Since(began).Seconds())
+	f.log("%-28s %d events written, recovered in %.1f s", "", len(events), time.Since(began).Seconds())
 }
 
 // slotCounts describes the server's slots. A leaked durable slot would be inactive.
@@ -52,38 +52,38 @@ const slotCounts = `SELECT count(*) FILTER (WHERE NOT temporary AND active) || '
 	count(*) FILTER (WHERE NOT active) || ' inactive, ' || count(*) FILTER (WHERE temporary) || ' temporary' FROM pg_replication_slots`
 
 // awaitSlots waits until both replicas are ready, and have only the slots that they need.
-func (w *fleet) awaitSlots() {
-	for _, replica := range w.replicas {
-		replica.Ready(w.t)
+func (f *fleet) awaitSlots() {
+	for _, replica := range f.replicas {
+		replica.Ready(f.t)
 	}
-	w.f.DB.Eventually(fixture.Within(w.t, recoverLimit), w.t, "1 streaming, 0 inactive, 2 temporary", slotCounts)
+	f.f.DB.Eventually(fixture.Within(f.t, recoverLimit), f.t, "1 streaming, 0 inactive, 2 temporary", slotCounts)
 }
 
 // checkFleet stops the replicas, and checks their logs, the slots and every record. The writers must
 // have stopped.
-func (w *fleet) checkFleet() {
-	for _, tn := range w.tenants() {
-		w.f.DB.Eventually(fixture.Within(w.t, recoverLimit), w.t, "0", "SELECT count(*) FROM "+tn.schemaLocked()+".outbox WHERE published_at IS NULL")
+func (f *fleet) checkFleet() {
+	for _, tn := range f.tenants() {
+		f.f.DB.Eventually(fixture.Within(f.t, recoverLimit), f.t, "0", "SELECT count(*) FROM "+tn.schemaLocked()+".outbox WHERE published_at IS NULL")
 	}
 
-	for _, replica := range w.replicas {
-		replica.Stop(w.t)
+	for _, replica := range f.replicas {
+		replica.Stop(f.t)
 	}
-	w.f.DB.Eventually(fixture.Within(w.t, recoverLimit), w.t, "0 streaming, 1 inactive, 0 temporary", slotCounts)
+	f.f.DB.Eventually(fixture.Within(f.t, recoverLimit), f.t, "0 streaming, 1 inactive, 0 temporary", slotCounts)
 
-	for _, replica := range w.started {
+	for _, replica := range f.started {
 		for line := range strings.Lines(replica.Log()) {
 			if strings.Contains(line, "WAL gap") || strings.Contains(line, "panic") || strings.Contains(line, ignoredRows) {
-				w.t.Errorf("a relay logged %s", line)
+				f.t.Errorf("a relay logged %s", line)
 			}
 		}
 	}
-	w.checkRecords()
+	f.checkRecords()
 }
 
-func (w *fleet) checkRecords() {
-	records := w.f.ReadAll(w.t)
-	events := w.events()
+func (f *fleet) checkRecords() {
+	records := f.f.ReadAll(f.t)
+	events := f.events()
 	published := map[outbox.EventID][]string{} // the tenant header of each record
 	for _, r := range records {
 		id, _ := harness.EventIDOf(r)
@@ -98,10 +98,11 @@ func (w *fleet) checkRecords() {
 		}
 		for _, schema := range published[e.EventID] {
 			if names := e.tenant.mu.names[e.firstName:]; !slices.Contains(names, schema) {
-				w.t.Fatalf("event %s with key %s of tenant %v was published for %s", e.EventID, e.Key, names, schema)
+				f.t.Fatalf("event %s with key %s of tenant %v was published for %s", e.EventID, e.Key, names, schema)
 			}
 		}
 	}
-	result := oracle.Verify(w.t, committed, oracle.FromRecords(records))
-	w.log("%d events, %d duplicates, %d dropped with their tenants, %d relays started", len(events), result.Duplicates, len(events)-len(committed), len(w.started))
+	result := oracle.Verify(f.t, committed, oracle.FromRecords(records))
+	f.log("%d events, %d duplicates, %d dropped with their tenants, %d relays started",
+		len(events), result.Duplicates, len(events)-len(committed), len(f.started))
 }

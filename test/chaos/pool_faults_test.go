@@ -60,8 +60,8 @@ func poolFaults() []poolFault {
 	}
 }
 
-func (w *fleet) busierReplica() int {
-	if w.pooledTables(1) > w.pooledTables(0) {
+func (f *fleet) busierReplica() int {
+	if f.pooledTables(1) > f.pooledTables(0) {
 		return 1
 	}
 	return 0
@@ -69,14 +69,14 @@ func (w *fleet) busierReplica() int {
 
 // stopReplica sends SIGTERM, and checks the exit code. A scan can find a new tenant before its privileges are
 // granted. That pipeline is failed until the next scan, and a relay with a failed pipeline exits with code 1.
-func (w *fleet) stopReplica(i int) {
-	replica := w.replicas[i]
-	replica.Terminate(w.t)
+func (f *fleet) stopReplica(i int) {
+	replica := f.replicas[i]
+	replica.Terminate(f.t)
 
-	code := replica.Code(w.t)
+	code := replica.Code(f.t)
 	awaitedGrant := code == 1 && failedOnlyForPrivileges(replica.Log())
 	if code != 0 && !awaitedGrant {
-		w.t.Errorf("exit code %d after SIGTERM", code)
+		f.t.Errorf("exit code %d after SIGTERM", code)
 	}
 }
 
@@ -118,14 +118,14 @@ func TestOnlyMissingPrivilegesExplainTheExitCode(t *testing.T) {
 }
 
 // terminateBackends terminates the backends that match a pg_stat_activity condition.
-func (w *fleet) terminateBackends(which string) string {
-	return w.f.DB.Text(w.t, "SELECT count(pg_terminate_backend(pid)) || ' backends' FROM pg_stat_activity WHERE "+which)
+func (f *fleet) terminateBackends(which string) string {
+	return f.f.DB.Text(f.t, "SELECT count(pg_terminate_backend(pid)) || ' backends' FROM pg_stat_activity WHERE "+which)
 }
 
 // enoughTenants returns the tenants, after creating one if -chaos.only has selected only drops.
-func (w *fleet) enoughTenants() []*tenant {
-	if len(w.tenants()) < initialTenants/2 {
-		w.createTenants(w.anyName())
+func (f *fleet) enoughTenants() []*tenant {
+	if len(f.tenants()) < initialTenants/2 {
+		f.createTenants(f.anyName())
 	}
-	return w.tenants()
+	return f.tenants()
 }

@@ -39,58 +39,58 @@ type tenantEvent struct {
 	firstName int
 }
 
-func (w *fleet) newName() string {
-	w.names++
-	return fmt.Sprint("t_", w.names)
+func (f *fleet) newName() string {
+	f.names++
+	return fmt.Sprint("t_", f.names)
 }
 
 // anyName returns a name that another tenant has had, if there is one, or else a new name.
-func (w *fleet) anyName() string {
-	if len(w.freed) == 0 {
-		return w.newName()
+func (f *fleet) anyName() string {
+	if len(f.freed) == 0 {
+		return f.newName()
 	}
-	schema := w.freed[len(w.freed)-1]
-	w.freed = w.freed[:len(w.freed)-1]
+	schema := f.freed[len(f.freed)-1]
+	f.freed = f.freed[:len(f.freed)-1]
 	return schema
 }
 
 // tenants returns the existing tenants, oldest first. It is safe for concurrent use.
-func (w *fleet) tenants() []*tenant {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.Clone(w.mu.tenants)
+func (f *fleet) tenants() []*tenant {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.mu.tenants)
 }
 
 // events returns the events committed so far, in commit order per key.
-func (w *fleet) events() []tenantEvent {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.Clone(w.mu.events)
+func (f *fleet) events() []tenantEvent {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.mu.events)
 }
 
 // createTenants migrates new schemas. Writers use them at once, before a relay has discovered them.
-func (w *fleet) createTenants(schemas ...string) {
-	w.f.DB.Exec(w.t, "CREATE SCHEMA "+strings.Join(schemas, "; CREATE SCHEMA "))
-	if code := fixture.Command(w.t, append(w.f.Environ(), w.settings...), "migrate", "up").Code(w.t); code != 0 {
-		w.t.Fatalf("migrate up: exit code %d", code)
+func (f *fleet) createTenants(schemas ...string) {
+	f.f.DB.Exec(f.t, "CREATE SCHEMA "+strings.Join(schemas, "; CREATE SCHEMA "))
+	if code := fixture.Command(f.t, append(f.f.Environ(), f.settings...), "migrate", "up").Code(f.t); code != 0 {
+		f.t.Fatalf("migrate up: exit code %d", code)
 	}
 
-	w.f.Grant(w.t, w.settings...)
+	f.f.Grant(f.t, f.settings...)
 	for _, schema := range schemas {
-		tn := &tenant{id: w.f.DB.Text(w.t, "SELECT '"+schema+".outbox'::regclass::oid")}
+		tn := &tenant{id: f.f.DB.Text(f.t, "SELECT '"+schema+".outbox'::regclass::oid")}
 		tn.mu.names = []string{schema}
-		w.mu.Lock()
-		w.mu.tenants = append(w.mu.tenants, tn)
-		w.mu.Unlock()
+		f.mu.Lock()
+		f.mu.tenants = append(f.mu.tenants, tn)
+		f.mu.Unlock()
 	}
 }
 
 // dropTenant drops a schema without waiting for its backlog, and returns its name.
-func (w *fleet) dropTenant(tn *tenant) string {
+func (f *fleet) dropTenant(tn *tenant) string {
 	tn.mu.Lock()
 	defer tn.mu.Unlock()
 	schema := tn.schemaLocked()
-	w.changeSchema(func(ctx context.Context, tx pgx.Tx) (err error) {
+	f.changeSchema(func(ctx context.Context, tx pgx.Tx) (err error) {
 		rows, _ := tx.Query(ctx, "SELECT event_id FROM "+schema+".outbox WHERE published_at IS NULL") // CollectRows returns the error
 		tn.mu.pending, err = pgx.CollectRows(rows, pgx.RowTo[outbox.EventID])
 		if err == nil {
@@ -100,10 +100,10 @@ func (w *fleet) dropTenant(tn *tenant) string {
 	})
 
 	tn.mu.dropped = true
-	w.freed = append(w.freed, schema)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.mu.tenants = slices.DeleteFunc(w.mu.tenants, func(other *tenant) bool { return other == tn })
+	f.freed = append(f.freed, schema)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.tenants = slices.DeleteFunc(f.mu.tenants, func(other *tenant) bool { return other == tn })
 	return schema
 }
 
@@ -113,17 +113,17 @@ func renameSQL(from, to string) string {
 	return "ALTER SCHEMA " + from + " RENAME TO " + to + "; ALTER TABLE " + to + ".outbox ALTER id SET STATISTICS -1;"
 }
 
-func (w *fleet) renameTenant(tn *tenant) (from, to string) {
+func (f *fleet) renameTenant(tn *tenant) (from, to string) {
 	tn.mu.Lock()
 	defer tn.mu.Unlock()
-	from, to = tn.schemaLocked(), w.anyName()
-	w.execSchemaChange(renameSQL(from, to))
+	from, to = tn.schemaLocked(), f.anyName()
+	f.execSchemaChange(renameSQL(from, to))
 	tn.mu.names = append(tn.mu.names, to)
-	w.freed = append(w.freed, from)
+	f.freed = append(f.freed, from)
 	return from, to
 }
 
-func (w *fleet) swapTenants(a, b *tenant) (nameA, nameB string) {
+func (f *fleet) swapTenants(a, b *tenant) (nameA, nameB string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	b.mu.Lock()
@@ -131,14 +131,14 @@ func (w *fleet) swapTenants(a, b *tenant) (nameA, nameB string) {
 
 	nameA = a.schemaLocked()
 	nameB = b.schemaLocked()
-	w.execSchemaChange(renameSQL(nameA, "swapping") + renameSQL(nameB, nameA) + renameSQL("swapping", nameB))
+	f.execSchemaChange(renameSQL(nameA, "swapping") + renameSQL(nameB, nameA) + renameSQL("swapping", nameB))
 	a.mu.names = append(a.mu.names, nameB)
 	b.mu.names = append(b.mu.names, nameA)
 	return nameA, nameB
 }
 
-func (w *fleet) execSchemaChange(sql string) {
-	w.changeSchema(func(ctx context.Context, tx pgx.Tx) error {
+func (f *fleet) execSchemaChange(sql string) {
+	f.changeSchema(func(ctx context.Context, tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, sql)
 		return err
 	})
@@ -146,9 +146,9 @@ func (w *fleet) execSchemaChange(sql string) {
 
 // changeSchema runs a transaction until it commits, because it can deadlock with any statement that
 // uses two of a tenant's tables.
-func (w *fleet) changeSchema(change func(context.Context, pgx.Tx) error) {
-	ctx := fixture.Within(w.t, recoverLimit)
-	conn := w.f.DB.Connect(w.t)
+func (f *fleet) changeSchema(change func(context.Context, pgx.Tx) error) {
+	ctx := fixture.Within(f.t, recoverLimit)
+	conn := f.f.DB.Connect(f.t)
 	defer conn.Close(ctx)
 
 	err := until(ctx, "the schema is changed", func() (bool, string) {
@@ -156,17 +156,17 @@ func (w *fleet) changeSchema(change func(context.Context, pgx.Tx) error) {
 		return err == nil, fmt.Sprint(err)
 	})
 	if err != nil {
-		w.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 }
 
 // write commits transactions for random tenants until ctx ends. No fault affects its connection.
-func (w *fleet) write(ctx context.Context, conn *pgx.Conn, number int) error {
+func (f *fleet) write(ctx context.Context, conn *pgx.Conn, number int) error {
 	r := rand.New(rand.NewPCG(*seed, uint64(1000+number)))
 	for ctx.Err() == nil {
-		all := w.tenants()
+		all := f.tenants()
 		tn := all[r.IntN(len(all))]
-		if err := w.commit(context.WithoutCancel(ctx), conn, tn, fmt.Sprintf("%s-w%d-k%d", tn.id, number, r.IntN(keys)), size(r)); err != nil {
+		if err := f.commit(context.WithoutCancel(ctx), conn, tn, fmt.Sprintf("%s-w%d-k%d", tn.id, number, r.IntN(keys)), size(r)); err != nil {
 			return err
 		}
 		time.Sleep(time.Duration(5+r.IntN(30)) * time.Millisecond)
@@ -175,7 +175,7 @@ func (w *fleet) write(ctx context.Context, conn *pgx.Conn, number int) error {
 }
 
 // commit inserts n events with one key, unless the tenant was dropped. It is safe for concurrent use.
-func (w *fleet) commit(ctx context.Context, conn *pgx.Conn, tn *tenant, key string, n int) error {
+func (f *fleet) commit(ctx context.Context, conn *pgx.Conn, tn *tenant, key string, n int) error {
 	tn.mu.RLock()
 	defer tn.mu.RUnlock()
 	if tn.mu.dropped {
@@ -196,8 +196,8 @@ func (w *fleet) commit(ctx context.Context, conn *pgx.Conn, tn *tenant, key stri
 		return err
 	}
 
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.mu.events = append(w.mu.events, events...)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.events = append(f.mu.events, events...)
 	return nil
 }

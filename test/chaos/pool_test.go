@@ -102,15 +102,15 @@ func newFleet(t *testing.T) *fleet {
 }
 
 // restart replaces a replica that has exited.
-func (w *fleet) restart(i int) {
-	w.replicas[i] = fixture.Command(w.t, w.f.RelayEnviron(w.t, w.settings...), "run")
-	w.started = append(w.started, w.replicas[i])
-	w.replicas[i].Addr(w.t) // the signal handler is installed by then
+func (f *fleet) restart(i int) {
+	f.replicas[i] = fixture.Command(f.t, f.f.RelayEnviron(f.t, f.settings...), "run")
+	f.started = append(f.started, f.replicas[i])
+	f.replicas[i].Addr(f.t) // the signal handler is installed by then
 }
 
 // pooledTables returns the number of tables that a replica polls.
-func (w *fleet) pooledTables(i int) (n int) {
-	for _, s := range w.replicas[i].Pipelines(w.t) {
+func (f *fleet) pooledTables(i int) (n int) {
+	for _, s := range f.replicas[i].Pipelines(f.t) {
 		if s.Mode == polling && s.Phase != "standby" && s.Ready {
 			n++
 		}
@@ -119,24 +119,24 @@ func (w *fleet) pooledTables(i int) (n int) {
 }
 
 // startWriters starts the load. stop returns when no transaction is open.
-func (w *fleet) startWriters() (stop func()) {
-	ctx, cancel := context.WithCancel(w.t.Context())
+func (f *fleet) startWriters() (stop func()) {
+	ctx, cancel := context.WithCancel(f.t.Context())
 	var group errgroup.Group
 	for number := range poolWriters {
-		conn := w.f.DB.Connect(w.t)
-		group.Go(func() error { return w.write(ctx, conn, number) })
+		conn := f.f.DB.Connect(f.t)
+		group.Go(func() error { return f.write(ctx, conn, number) })
 	}
 
 	stop = sync.OnceFunc(func() {
 		cancel()
 		if err := group.Wait(); err != nil {
-			w.t.Errorf("write: %v", err)
+			f.t.Errorf("write: %v", err)
 		}
 	})
-	w.t.Cleanup(stop)
+	f.t.Cleanup(stop)
 	return stop
 }
 
-func (w *fleet) log(format string, args ...any) {
-	fmt.Fprintf(w.t.Output(), "%7.1fs  %s\n", time.Since(w.began).Seconds(), strings.TrimSpace(fmt.Sprintf(format, args...)))
+func (f *fleet) log(format string, args ...any) {
+	fmt.Fprintf(f.t.Output(), "%7.1fs  %s\n", time.Since(f.began).Seconds(), strings.TrimSpace(fmt.Sprintf(format, args...)))
 }

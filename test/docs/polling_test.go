@@ -123,9 +123,9 @@ type topicStats struct {
 	repeated, swapped int // duplicates, and events out of order within their key
 }
 
-func (a topicStats) String() string {
+func (s topicStats) String() string {
 	return fmt.Sprintf("%d events, %d missing; %d records by the worker, %d by the relay; %d came again, %d behind a later one of their key",
-		a.events, a.missing, a.polled, a.relayed, a.repeated, a.swapped)
+		s.events, s.missing, s.polled, s.relayed, s.repeated, s.swapped)
 }
 
 func readTopicStats(t *testing.T, kafka *harness.Cluster, topic string, events int) topicStats {

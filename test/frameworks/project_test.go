@@ -187,19 +187,19 @@ func (p *project) start(t *testing.T, role, script string) *process {
 }
 
 // wait returns the output and the result of a process that ends by itself.
-func (c *process) wait(t *testing.T) (string, error) {
+func (p *process) wait(t *testing.T) (string, error) {
 	t.Helper()
-	if err := c.Wait(fixture.Within(t, commandLimit)); err != nil {
+	if err := p.Wait(fixture.Within(t, commandLimit)); err != nil {
 		t.Fatal(err)
 	}
-	return c.log.String(), c.Err()
+	return p.log.String(), p.Err()
 }
 
 // await waits until the process has printed text.
-func (c *process) await(t *testing.T, text string) {
+func (p *process) await(t *testing.T, text string) {
 	t.Helper()
 	ctx := fixture.Within(t, commandLimit)
-	for running := true; !strings.Contains(c.log.String(), text); running = c.Running() {
+	for running := true; !strings.Contains(p.log.String(), text); running = p.Running() {
 		if !running || ctx.Err() != nil {
 			t.Fatalf("the process has not printed %q", text)
 		}

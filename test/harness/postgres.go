@@ -228,13 +228,13 @@ func requestedMajors() ([]int, error) {
 }
 
 // binaries locates the PostgreSQL binaries, or skips the test if they are unavailable.
-func (c *serverOptions) binaries(t testing.TB, ctx context.Context) localdev.Binaries {
+func (o *serverOptions) binaries(t testing.TB, ctx context.Context) localdev.Binaries {
 	t.Helper()
-	if c.release == "" {
-		return binariesFor(t, ctx, c.major)
+	if o.release == "" {
+		return binariesFor(t, ctx, o.major)
 	}
 
-	release, err := parseRelease(c.release)
+	release, err := parseRelease(o.release)
 	if err != nil {
 		t.Fatal(err)
 	}

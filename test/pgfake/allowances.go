@@ -21,16 +21,16 @@ const (
 var Allowances = []Allowance{TemporarySlot, DeletedBeforeHandover, RewoundSlot, StalledProcess}
 
 // allowLocked counts the allowance if it applies, and reports whether it does.
-func (j *Checker) allowLocked(a Allowance, applies bool) bool {
+func (ch *Checker) allowLocked(a Allowance, applies bool) bool {
 	if applies {
-		j.allowed[a]++
+		ch.allowed[a]++
 	}
 	return applies
 }
 
 // Allowed returns how often each allowance was needed.
-func (j *Checker) Allowed() map[Allowance]int {
-	j.s.mu.Lock()
-	defer j.s.mu.Unlock()
-	return maps.Clone(j.allowed)
+func (ch *Checker) Allowed() map[Allowance]int {
+	ch.s.mu.Lock()
+	defer ch.s.mu.Unlock()
+	return maps.Clone(ch.allowed)
 }

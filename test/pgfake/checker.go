@@ -103,78 +103,78 @@ func newChecker(s *Server, cfg CheckerConfig) *Checker {
 }
 
 // Violations returns the violations so far, oldest first.
-func (j *Checker) Violations() []Violation {
-	j.s.mu.Lock()
-	defer j.s.mu.Unlock()
-	return append([]Violation(nil), j.violations...)
+func (ch *Checker) Violations() []Violation {
+	ch.s.mu.Lock()
+	defer ch.s.mu.Unlock()
+	return append([]Violation(nil), ch.violations...)
 }
 
 // Statuses returns the number of status updates checked.
-func (j *Checker) Statuses() int {
-	j.s.mu.Lock()
-	defer j.s.mu.Unlock()
-	return j.statuses
+func (ch *Checker) Statuses() int {
+	ch.s.mu.Lock()
+	defer ch.s.mu.Unlock()
+	return ch.statuses
 }
 
 // Excuse suspends the status interval check for a stalled or suspended process.
-func (j *Checker) Excuse(process string) {
-	j.s.mu.Lock()
-	defer j.s.mu.Unlock()
-	j.excused[process]++
+func (ch *Checker) Excuse(process string) {
+	ch.s.mu.Lock()
+	defer ch.s.mu.Unlock()
+	ch.excused[process]++
 }
 
 // Expect cancels one call to Excuse.
-func (j *Checker) Expect(process string) {
-	j.s.mu.Lock()
-	defer j.s.mu.Unlock()
-	for c := range j.s.conns {
+func (ch *Checker) Expect(process string) {
+	ch.s.mu.Lock()
+	defer ch.s.mu.Unlock()
+	for c := range ch.s.conns {
 		if c.stream != nil && c.process == process {
-			j.silenceLocked(c.stream)
+			ch.silenceLocked(c.stream)
 			c.stream.streamCheck.last = time.Now()
 		}
 	}
-	j.excused[process]--
+	ch.excused[process]--
 }
 
-func (j *Checker) startedLocked(w *walsender) {
+func (ch *Checker) startedLocked(w *walsender) {
 	w.streamCheck = streamCheck{started: w.slot.confirmed, last: time.Now(), reported: make(map[string]bool)}
-	j.knowLocked(w, w.slot.confirmed)
-	if j.allowLocked(TemporarySlot, w.slot.owner != nil) || !j.cfg.NeedLock || j.locksLocked(w.c) {
+	ch.knowLocked(w, w.slot.confirmed)
+	if ch.allowLocked(TemporarySlot, w.slot.owner != nil) || !ch.cfg.NeedLock || ch.locksLocked(w.c) {
 		return
 	}
-	j.reportOnceLocked(w, Harmless, "lock", "slot %q is streamed on a connection that holds no advisory lock: two leaders are possible", w.slot.name)
+	ch.reportOnceLocked(w, Harmless, "lock", "slot %q is streamed on a connection that holds no advisory lock: two leaders are possible", w.slot.name)
 }
 
-func (j *Checker) knowLocked(w *walsender, at lsn) {
-	if j.known[w.generation] == nil {
-		j.known[w.generation] = make(map[lsn]struct{})
+func (ch *Checker) knowLocked(w *walsender, at lsn) {
+	if ch.known[w.generation] == nil {
+		ch.known[w.generation] = make(map[lsn]struct{})
 	}
-	j.known[w.generation][at] = struct{}{}
+	ch.known[w.generation][at] = struct{}{}
 }
 
-func (j *Checker) statusLocked(w *walsender, write, flush, apply lsn) {
-	j.statuses++
+func (ch *Checker) statusLocked(w *walsender, write, flush, apply lsn) {
+	ch.statuses++
 	v := &w.streamCheck
-	j.silenceLocked(w)
+	ch.silenceLocked(w)
 	v.last = time.Now()
 
 	if write < flush {
-		j.reportOnceLocked(w, NoEarlyAck, "write", "status write=%s is below flush=%s", write, flush)
+		ch.reportOnceLocked(w, NoEarlyAck, "write", "status write=%s is below flush=%s", write, flush)
 	}
 	if apply > max(write, flush) {
-		j.reportOnceLocked(w, NoEarlyAck, "apply", "status apply=%s is above write=%s", apply, write)
+		ch.reportOnceLocked(w, NoEarlyAck, "apply", "status apply=%s is above write=%s", apply, write)
 	}
 	if flush < v.flush {
-		j.reportOnceLocked(w, NoEarlyAck, "backwards", "status flush=%s goes back: %s was confirmed in this stream", flush, v.flush)
+		ch.reportOnceLocked(w, NoEarlyAck, "backwards", "status flush=%s goes back: %s was confirmed in this stream", flush, v.flush)
 		return
 	}
 	if flush == 0 {
 		return
 	}
 	if v.flush == 0 {
-		before := j.confirmed[w.confirmKey()]
-		if flush < before && !j.allowLocked(RewoundSlot, flush >= v.started) {
-			j.reportOnceLocked(w, NoEarlyAck, "carried", "status flush=%s goes back: this process confirmed %s before, and the server remembers %s",
+		before := ch.confirmed[w.confirmKey()]
+		if flush < before && !ch.allowLocked(RewoundSlot, flush >= v.started) {
+			ch.reportOnceLocked(w, NoEarlyAck, "carried", "status flush=%s goes back: this process confirmed %s before, and the server remembers %s",
 				flush, before, v.started)
 		}
 	}
@@ -182,16 +182,16 @@ func (j *Checker) statusLocked(w *walsender, write, flush, apply lsn) {
 	from := max(v.flush, v.started)
 	v.flush = flush
 	if flush > w.highestSent {
-		j.reportOnceLocked(w, NoEarlyAck, "unsent", "status flush=%s is beyond %s, the last position that this stream was sent", flush, w.highestSent)
-	} else if _, ok := j.known[w.generation][flush]; !ok {
-		j.reportOnceLocked(w, NoEarlyAck, "unknown", "status flush=%s is no position of this server: neither the end of a commit nor of a keepalive", flush)
+		ch.reportOnceLocked(w, NoEarlyAck, "unsent", "status flush=%s is beyond %s, the last position that this stream was sent", flush, w.highestSent)
+	} else if _, ok := ch.known[w.generation][flush]; !ok {
+		ch.reportOnceLocked(w, NoEarlyAck, "unknown", "status flush=%s is no position of this server: neither the end of a commit nor of a keepalive", flush)
 	}
 	if w.slot.owner == nil {
-		j.prefixLocked(w, flush)
-		j.recordConfirmedLocked(w.slot, from, flush)
+		ch.prefixLocked(w, flush)
+		ch.recordConfirmedLocked(w.slot, from, flush)
 	}
 	key := w.confirmKey()
-	j.confirmed[key] = max(j.confirmed[key], flush)
+	ch.confirmed[key] = max(ch.confirmed[key], flush)
 }
 
 func (w *walsender) confirmKey() confirmKey {
@@ -200,27 +200,27 @@ func (w *walsender) confirmKey() confirmKey {
 
 // prefixLocked checks that flush does not pass an event that is unpublished, or whose row still has
 // to be marked or deleted.
-func (j *Checker) prefixLocked(w *walsender, flush lsn) {
+func (ch *Checker) prefixLocked(w *walsender, flush lsn) {
 	key := prefixKey{w.slot, w.generation}
-	p := j.prefixes[key]
+	p := ch.prefixes[key]
 	if p == nil {
 		// Start checking at the slot's confirmed LSN. Earlier rows can be pending through no fault
 		// of the relay, if a failover lost their published_at update.
-		p = &prefix{entry: j.s.wal.at(max(w.slot.origin, w.streamCheck.started))}
-		j.prefixes[key] = p
+		p = &prefix{entry: ch.s.wal.at(max(w.slot.origin, w.streamCheck.started))}
+		ch.prefixes[key] = p
 	}
 
-	r, missing := j.advanceLocked(p, w.slot)
+	r, missing := ch.advanceLocked(p, w.slot)
 	if r == nil || flush <= r.txn.Final {
 		return
 	}
-	j.reportOnceLocked(w, NoEarlyAck, "early", "status flush=%s covers transaction %d (commit %s, end %s), but event %s (row %d) of it is %s",
+	ch.reportOnceLocked(w, NoEarlyAck, "early", "status flush=%s covers transaction %d (commit %s, end %s), but event %s (row %d) of it is %s",
 		flush, r.txn.XID, r.txn.Final, r.txn.End, r.EventID, r.ID, missing)
 }
 
 // recordConfirmedLocked sets Fate.Confirmed for the commits between two LSNs.
-func (j *Checker) recordConfirmedLocked(sl *slot, from, to lsn) {
-	for _, e := range j.s.wal.entries[j.s.wal.at(from):] {
+func (ch *Checker) recordConfirmedLocked(sl *slot, from, to lsn) {
+	for _, e := range ch.s.wal.entries[ch.s.wal.at(from):] {
 		if e.end > to {
 			return
 		}
@@ -228,20 +228,20 @@ func (j *Checker) recordConfirmedLocked(sl *slot, from, to lsn) {
 			continue
 		}
 		for _, r := range e.txn.rows {
-			r.confirmed = r.confirmed || sl.streams(r) && !j.deletedBeforeHandoverLocked(sl, r)
+			r.confirmed = r.confirmed || sl.streams(r) && !ch.deletedBeforeHandoverLocked(sl, r)
 		}
 	}
 }
 
 // checkProgressLocked checks a stream position that is being stored in walrelay_state: like a
 // confirmed LSN, it must not pass an unfinished row. ordinal counts rows within the commit at.
-func (j *Checker) checkProgressLocked(c *Conn, owner shard.ID, at lsn, ordinal uint32) {
-	for key, p := range j.prefixes {
-		if key.generation != j.s.generation || j.s.slots[key.slot.name] != key.slot || key.slot.shard != owner {
+func (ch *Checker) checkProgressLocked(c *Conn, owner shard.ID, at lsn, ordinal uint32) {
+	for key, p := range ch.prefixes {
+		if key.generation != ch.s.generation || ch.s.slots[key.slot.name] != key.slot || key.slot.shard != owner {
 			continue
 		}
 
-		r, missing := j.advanceLocked(p, key.slot)
+		r, missing := ch.advanceLocked(p, key.slot)
 		if r == nil || at < r.txn.Final {
 			continue
 		}
@@ -256,13 +256,14 @@ func (j *Checker) checkProgressLocked(c *Conn, owner shard.ID, at lsn, ordinal u
 			}
 		}
 		if at > r.txn.Final || ordinal > n {
-			j.addLocked(NoEarlyAck, c.process, "progress %s/%d passes event %s (row %d, at %s/%d), which is %s", at, ordinal, r.EventID, r.ID, r.txn.Final, n, missing)
+			ch.addLocked(NoEarlyAck, c.process, "progress %s/%d passes event %s (row %d, at %s/%d), which is %s",
+				at, ordinal, r.EventID, r.ID, r.txn.Final, n, missing)
 		}
 	}
 }
 
-func (j *Checker) advanceLocked(p *prefix, sl *slot) (blocked *row, missing string) {
-	w := &j.s.wal
+func (ch *Checker) advanceLocked(p *prefix, sl *slot) (blocked *row, missing string) {
+	w := &ch.s.wal
 	for ; p.entry < len(w.entries) && w.entries[p.entry].end <= w.flush; p.entry, p.row = p.entry+1, 0 {
 		e := &w.entries[p.entry]
 		if e.kind != entryCommit || e.txn.Final < sl.origin {
@@ -271,7 +272,7 @@ func (j *Checker) advanceLocked(p *prefix, sl *slot) (blocked *row, missing stri
 
 		for ; p.row < len(e.txn.rows); p.row++ {
 			r := e.txn.rows[p.row]
-			if missing := j.missingLocked(sl, r); missing != "" && !j.allowLocked(DeletedBeforeHandover, j.deletedBeforeHandoverLocked(sl, r)) {
+			if missing := ch.missingLocked(sl, r); missing != "" && !ch.allowLocked(DeletedBeforeHandover, ch.deletedBeforeHandoverLocked(sl, r)) {
 				return r, missing
 			}
 		}
@@ -280,20 +281,20 @@ func (j *Checker) advanceLocked(p *prefix, sl *slot) (blocked *row, missing stri
 }
 
 // missingLocked returns why a row's LSN may not be confirmed yet, or "".
-func (j *Checker) missingLocked(sl *slot, r *row) string {
+func (ch *Checker) missingLocked(sl *slot, r *row) string {
 	switch {
 	case r.Relation != "", !sl.streams(r), !r.PublishedAt.IsZero():
 		return ""
-	case j.cfg.Resolved != nil && !r.deadLettered && !j.cfg.Resolved(r.EventID):
+	case ch.cfg.Resolved != nil && !r.deadLettered && !ch.cfg.Resolved(r.EventID):
 		return "not resolved"
-	case j.cfg.After == Keep:
+	case ch.cfg.After == Keep:
 		return ""
 	case r.firstSettled == 0 && r.marked.IsZero() && r.gone == present:
 		if !r.txn.shown {
 			return "resolved but not settled: its transaction is not visible yet"
 		}
 		return "resolved but not settled"
-	case r.settled > j.s.wal.flush:
+	case r.settled > ch.s.wal.flush:
 		return "settled by a commit that is not on disk"
 	}
 	return ""
@@ -301,12 +302,12 @@ func (j *Checker) missingLocked(sl *slot, r *row) string {
 
 // deletedBeforeHandoverLocked reports whether the application has deleted a row that was committed before the last
 // switch from polling to streaming.
-func (j *Checker) deletedBeforeHandoverLocked(sl *slot, r *row) bool {
+func (ch *Checker) deletedBeforeHandoverLocked(sl *slot, r *row) bool {
 	if r.gone != removedByApp {
 		return false
 	}
 
-	for _, v := range slices.Backward(j.s.states) {
+	for _, v := range slices.Backward(ch.s.states) {
 		if v.Snapshot != "" && shardNamed(v.table) == sl.shard {
 			until, err := pglogrepl.ParseLSN(v.Until)
 			return err == nil && r.txn.Final < until
@@ -316,24 +317,24 @@ func (j *Checker) deletedBeforeHandoverLocked(sl *slot, r *row) bool {
 }
 
 // checkSettleLocked checks that a row being marked or deleted is on Kafka or dead-lettered.
-func (j *Checker) checkSettleLocked(c *Conn, r *row) {
-	if j.cfg.Resolved == nil || r.deadLettered || j.cfg.Resolved(r.EventID) {
+func (ch *Checker) checkSettleLocked(c *Conn, r *row) {
+	if ch.cfg.Resolved == nil || r.deadLettered || ch.cfg.Resolved(r.EventID) {
 		return
 	}
-	j.addLocked(Delivered, c.process, "row %d is settled, but Kafka has not acknowledged its event %s: a crash now would lose it", r.ID, r.EventID)
-	j.violations[len(j.violations)-1].Settled = r.EventID
+	ch.addLocked(Delivered, c.process, "row %d is settled, but Kafka has not acknowledged its event %s: a crash now would lose it", r.ID, r.EventID)
+	ch.violations[len(ch.violations)-1].Settled = r.EventID
 }
 
 // checkStateWriteLocked checks that the writer of walrelay_state holds the advisory lock.
-func (j *Checker) checkStateWriteLocked(c *Conn, phase string) {
-	j.s.history.Leaders = append(j.s.history.Leaders, c.activity())
-	if j.cfg.NeedLock && !j.locksLocked(c) {
-		j.addLocked(Harmless, c.process, "state %q is written on a connection that holds no advisory lock: two leaders are possible", phase)
+func (ch *Checker) checkStateWriteLocked(c *Conn, phase string) {
+	ch.s.history.Leaders = append(ch.s.history.Leaders, c.activity())
+	if ch.cfg.NeedLock && !ch.locksLocked(c) {
+		ch.addLocked(Harmless, c.process, "state %q is written on a connection that holds no advisory lock: two leaders are possible", phase)
 	}
 }
 
-func (j *Checker) locksLocked(c *Conn) bool {
-	for _, l := range j.s.locks {
+func (ch *Checker) locksLocked(c *Conn) bool {
+	for _, l := range ch.s.locks {
 		if l.holder == c {
 			return true
 		}
@@ -341,23 +342,23 @@ func (j *Checker) locksLocked(c *Conn) bool {
 	return false
 }
 
-func (j *Checker) endedLocked(w *walsender) { j.silenceLocked(w) }
+func (ch *Checker) endedLocked(w *walsender) { ch.silenceLocked(w) }
 
-func (j *Checker) silenceLocked(w *walsender) {
+func (ch *Checker) silenceLocked(w *walsender) {
 	silent := time.Since(w.streamCheck.last)
-	if w.timeout > 0 && silent > w.timeout/2+j.cfg.Slack && !j.allowLocked(StalledProcess, j.excused[w.c.process] > 0) {
-		j.reportOnceLocked(w, Harmless, "silence", "no status for %s; wal_sender_timeout is %s and half of it is the limit", silent, w.timeout)
+	if w.timeout > 0 && silent > w.timeout/2+ch.cfg.Slack && !ch.allowLocked(StalledProcess, ch.excused[w.c.process] > 0) {
+		ch.reportOnceLocked(w, Harmless, "silence", "no status for %s; wal_sender_timeout is %s and half of it is the limit", silent, w.timeout)
 	}
 }
 
-func (j *Checker) reportOnceLocked(w *walsender, guarantee, kind, format string, args ...any) {
+func (ch *Checker) reportOnceLocked(w *walsender, guarantee, kind, format string, args ...any) {
 	if w.streamCheck.reported[kind] {
 		return
 	}
 	w.streamCheck.reported[kind] = true
-	j.addLocked(guarantee, w.c.process, format, args...)
+	ch.addLocked(guarantee, w.c.process, format, args...)
 }
 
-func (j *Checker) addLocked(guarantee, process, format string, args ...any) {
-	j.violations = append(j.violations, Violation{Guarantee: guarantee, Process: process, At: time.Now(), Detail: fmt.Sprintf(format, args...)})
+func (ch *Checker) addLocked(guarantee, process, format string, args ...any) {
+	ch.violations = append(ch.violations, Violation{Guarantee: guarantee, Process: process, At: time.Now(), Detail: fmt.Sprintf(format, args...)})
 }

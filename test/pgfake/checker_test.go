@@ -143,11 +143,11 @@ func TestCheckerDetectsViolations(t *testing.T) {
 	}
 }
 
-func (j *checkedStream) settled(txn *pgfake.Txn) {
-	j.t.Helper()
-	j.resolve(txn)
-	if got := j.settle(j.sql(), pgfake.Mark, txn); !strings.HasPrefix(got, "touched=[0]") {
-		j.t.Error(got)
+func (s *checkedStream) settled(txn *pgfake.Txn) {
+	s.t.Helper()
+	s.resolve(txn)
+	if got := s.settle(s.sql(), pgfake.Mark, txn); !strings.HasPrefix(got, "touched=[0]") {
+		s.t.Error(got)
 	}
 }
 

@@ -71,10 +71,10 @@ func (AtOnce) watch(*world) func() bool { return func() bool { return true } }
 // InPhase is the cue that walrelay_state has this phase.
 type InPhase string
 
-func (c InPhase) String() string { return "the phase is " + string(c) }
+func (p InPhase) String() string { return "the phase is " + string(p) }
 
-func (c InPhase) watch(w *world) func() bool {
-	return func() bool { return w.storedPhase() == string(c) }
+func (p InPhase) watch(w *world) func() bool {
+	return func() bool { return w.storedPhase() == string(p) }
 }
 
 // Acked is the cue that Kafka acknowledges a row of the Write with that seed, for the first time or again.
@@ -83,12 +83,12 @@ type Acked struct {
 	Row  int
 }
 
-func (c Acked) String() string {
-	return fmt.Sprintf("an acknowledgement of row %d of transaction %d", c.Row, c.Seed)
+func (a Acked) String() string {
+	return fmt.Sprintf("an acknowledgement of row %d of transaction %d", a.Row, a.Seed)
 }
 
-func (c Acked) watch(w *world) func() bool {
-	id := Write{Seed: c.Seed}.eventID(c.Row)
+func (a Acked) watch(w *world) func() bool {
+	id := Write{Seed: a.Seed}.eventID(a.Row)
 	before := w.ledger.acknowledgements(id)
 	return func() bool { return w.ledger.acknowledgements(id) > before }
 }

@@ -81,11 +81,11 @@ func (change untilPolling) do(w *world) {
 // lockEveryRow locks all existing rows for that long. LockRows only picks among a few recent ones.
 type lockEveryRow time.Duration
 
-func (d lockEveryRow) String() string {
-	return "the application locks every row for " + time.Duration(d).String()
+func (a lockEveryRow) String() string {
+	return "the application locks every row for " + time.Duration(a).String()
 }
 
-func (d lockEveryRow) do(w *world) {
+func (a lockEveryRow) do(w *world) {
 	for _, txn := range w.pg.Txns() {
 		var ids []int64
 		for _, r := range txn.Rows() {
@@ -94,7 +94,7 @@ func (d lockEveryRow) do(w *world) {
 			}
 		}
 
-		w.later(time.Duration(d), func() {
+		w.later(time.Duration(a), func() {
 			for _, id := range ids {
 				w.pg.UnlockRow(id)
 			}

@@ -168,15 +168,15 @@ func withLeastPrivilege(t *testing.T, db *harness.Database, environ []string) []
 }
 
 // differs describes a mismatch, or returns "".
-func (w *Record) differs(r *kgo.Record) string {
-	if fault := differ("key", w.Key, r.Key); fault != "" {
+func (rec *Record) differs(r *kgo.Record) string {
+	if fault := differ("key", rec.Key, r.Key); fault != "" {
 		return fault
 	}
-	if fault := differ("value", w.Value, r.Value); fault != "" {
+	if fault := differ("value", rec.Value, r.Value); fault != "" {
 		return fault
 	}
 
-	for _, header := range w.Headers {
+	for _, header := range rec.Headers {
 		if !slices.ContainsFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key+"="+string(h.Value) == header }) {
 			return fmt.Sprintf("no header %s: %s", header, list([]*kgo.Record{r}))
 		}

@@ -46,21 +46,21 @@ func launch(t *testing.T, environ []string, args ...string) process {
 }
 
 // await waits until the output holds text n times.
-func (r process) await(t *testing.T, text string, n int) {
+func (p process) await(t *testing.T, text string, n int) {
 	t.Helper()
-	fixture.Await(t, fmt.Sprintf("%d × %q in the output", n, text), func() bool { return strings.Count(r.Log(), text) >= n })
+	fixture.Await(t, fmt.Sprintf("%d × %q in the output", n, text), func() bool { return strings.Count(p.Log(), text) >= n })
 }
 
 // message checks the exit code and returns the final error, which must be the only line that is not
 // a log entry.
-func (r process) message(t *testing.T, code int) string {
+func (p process) message(t *testing.T, code int) string {
 	t.Helper()
-	if got := r.Code(t); got != code {
+	if got := p.Code(t); got != code {
 		t.Errorf("exit code %d, want %d", got, code)
 	}
 
 	var found []string
-	for line := range strings.Lines(postgres.InlineSQL(r.Log())) {
+	for line := range strings.Lines(postgres.InlineSQL(p.Log())) {
 		if !strings.HasPrefix(line, "time=") {
 			found = append(found, strings.TrimSuffix(line, "\n"))
 		}

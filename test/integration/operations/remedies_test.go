@@ -163,35 +163,35 @@ func TestRemediesWorkAsPrinted(t *testing.T) {
 	}
 }
 
-func (c breakage) install(t *testing.T) *operator {
-	options := append(slices.Clone(c.options), fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"), fixture.Set("POLLING_INTERVAL", "50ms"))
-	if c.columns != "" {
+func (b breakage) install(t *testing.T) *operator {
+	options := append(slices.Clone(b.options), fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"), fixture.Set("POLLING_INTERVAL", "50ms"))
+	if b.columns != "" {
 		options = append(options, fixture.Bare(), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"))
 	}
 
 	o := &operator{Fixture: fixture.New(t, options...), t: t}
-	if o.major() < c.since {
-		t.Skipf("requires PostgreSQL %d", c.since)
+	if o.major() < b.since {
+		t.Skipf("requires PostgreSQL %d", b.since)
 	}
 
-	o.configure(c.settings)
-	if c.columns != "" {
-		o.DB.Exec(t, "CREATE TABLE outbox ("+c.columns+", aggregate_type text, aggregate_id text, event_type text, payload jsonb)")
+	o.configure(b.settings)
+	if b.columns != "" {
+		o.DB.Exec(t, "CREATE TABLE outbox ("+b.columns+", aggregate_type text, aggregate_id text, event_type text, payload jsonb)")
 	}
-	if c.prepare != nil {
-		c.prepare(o)
+	if b.prepare != nil {
+		b.prepare(o)
 	}
-	if c.command == "migrate up" {
+	if b.command == "migrate up" {
 		return o
 	}
-	if c.columns != "" {
+	if b.columns != "" {
 		o.Walrelay(t, 0, "migrate", "up")
 	}
 
 	o.Grant(t)
-	if !c.unused {
+	if !b.unused {
 		relay := o.relay()
-		if c.recovers {
+		if b.recovers {
 			o.AwaitHorizon(t, "SELECT 0")
 		}
 		relay.Stop(t)
@@ -207,14 +207,14 @@ func (o *operator) configure(settings []string) {
 	}
 }
 
-func (c breakage) happen(o *operator) {
+func (b breakage) happen(o *operator) {
 	large := `'"` + strings.Repeat("x", 1100_000) + `"'`
-	for _, sql := range []string{c.before, insertEvent("first", "'{}'"), insertEvent("large", large), insertEvent("last", "'{}'"), c.after} {
+	for _, sql := range []string{b.before, insertEvent("first", "'{}'"), insertEvent("large", large), insertEvent("last", "'{}'"), b.after} {
 		if sql != "" {
 			o.DB.Exec(o.t, strings.ReplaceAll(sql, "{db}", o.DB.Name))
 		}
 	}
-	o.configure(c.change)
+	o.configure(b.change)
 }
 
 var nextFinding = regexp.MustCompile(`(?m)^(ok|warn|fail|skip|todo) `)
@@ -229,11 +229,11 @@ func remedyIn(t *testing.T, output, problem string) string {
 	return nextFinding.Split(output[at:], 2)[0]
 }
 
-func (c breakage) verify(o *operator) {
+func (b breakage) verify(o *operator) {
 	t := o.t
 	relay := o.relay()
 	o.DB.Exec(t, insertEvent("later", "'{}'"))
-	want := slices.Sorted(slices.Values(append([]string{"first", "last", "later"}, c.more...)))
+	want := slices.Sorted(slices.Values(append([]string{"first", "last", "later"}, b.more...)))
 	var got []string
 	_, err := o.Consumer(t).Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool {
 		got = got[:0]
@@ -247,18 +247,18 @@ func (c breakage) verify(o *operator) {
 	if !slices.Equal(got, want) {
 		t.Fatalf("Kafka has %q, want %q (%v)", got, want, err)
 	}
-	if !c.discards {
+	if !b.discards {
 		o.await("large", "SELECT coalesce(string_agg(aggregate_id, ' '), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
 	}
 
 	relay.Stop(t)
-	if output, code := o.output("doctor"); code != 0 || c.command == "doctor" && strings.Contains(output, c.problem) {
+	if output, code := o.output("doctor"); code != 0 || b.command == "doctor" && strings.Contains(output, b.problem) {
 		t.Errorf("afterwards doctor exits with %d:\n%s", code, output)
 	}
-	if c.command == "migrate mark" && strings.Contains(o.Walrelay(t, 0, "migrate", "mark", "--print"), c.problem) {
-		t.Errorf("migrate mark still reports %q", c.problem)
+	if b.command == "migrate mark" && strings.Contains(o.Walrelay(t, 0, "migrate", "mark", "--print"), b.problem) {
+		t.Errorf("migrate mark still reports %q", b.problem)
 	}
-	if c.finally != nil {
-		c.finally(o)
+	if b.finally != nil {
+		b.finally(o)
 	}
 }

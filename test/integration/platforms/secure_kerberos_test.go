@@ -36,29 +36,29 @@ func kerberosListener(t *testing.T, kdc *harness.KDC, proxy *harness.Proxy, sett
 }
 
 // kerberosFixture creates a principal with the options of addprinc, and configures a relay with its keytab.
-func (w *cluster) kerberosFixture(t *testing.T, principal string, options ...string) (f *fixture.Fixture, keytab string) {
+func (cl *cluster) kerberosFixture(t *testing.T, principal string, options ...string) (f *fixture.Fixture, keytab string) {
 	t.Helper()
-	w.kdc.Admin(t, slices.Concat([]string{"addprinc", "-randkey"}, options, []string{principal})...)
-	keytab = w.kdc.Keytab(t, principal)
-	return w.fixture(t, "KERBEROS", w.tlsEnv("KAFKA_SASL_MECHANISM=GSSAPI", keytabFile+"="+keytab, "KRB5_CONFIG="+w.kdc.Config)), keytab
+	cl.kdc.Admin(t, slices.Concat([]string{"addprinc", "-randkey"}, options, []string{principal})...)
+	keytab = cl.kdc.Keytab(t, principal)
+	return cl.fixture(t, "KERBEROS", cl.tlsEnv("KAFKA_SASL_MECHANISM=GSSAPI", keytabFile+"="+keytab, "KRB5_CONFIG="+cl.kdc.Config)), keytab
 }
 
 // The relay connects again after its tickets have expired, and after its key has changed: first in the
 // KDC, and later in its file. The other commands use the same login.
-func (w *cluster) kerberosLogin(t *testing.T) {
+func (cl *cluster) kerberosLogin(t *testing.T) {
 	const principal, lifetime = "relay", 5 * time.Second
-	f, keytab := w.kerberosFixture(t, principal, "+requires_preauth", "-maxlife", "5 seconds", "-maxrenewlife", "0 seconds")
+	f, keytab := cl.kerberosFixture(t, principal, "+requires_preauth", "-maxlife", "5 seconds", "-maxrenewlife", "0 seconds")
 	r := start(t, f).Ready(t)
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 1)
 
 	time.Sleep(lifetime + time.Second) // every ticket so far expires
-	w.kerberos.Cut()
+	cl.kerberos.Cut()
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 2)
 
-	renewed := w.kdc.Keytab(t, principal, "-e", "aes256-cts-hmac-sha384-192:normal")
-	w.kerberos.Cut()
+	renewed := cl.kdc.Keytab(t, principal, "-e", "aes256-cts-hmac-sha384-192:normal")
+	cl.kerberos.Cut()
 	f.DB.Exec(t, insertRow)
 	await(t, r, "the keytab does not have the current key", `"wait":"5m0s"`)
 
@@ -77,9 +77,9 @@ func (w *cluster) kerberosLogin(t *testing.T) {
 }
 
 // doctor names the usual mistakes.
-func (w *cluster) kerberosMistakes(t *testing.T) {
+func (cl *cluster) kerberosMistakes(t *testing.T) {
 	const principal = "mistaken"
-	f, keytab := w.kerberosFixture(t, principal)
+	f, keytab := cl.kerberosFixture(t, principal)
 	expect := func(status, want string, settings ...string) {
 		t.Helper()
 		findings := fixture.Doctor(t, append(f.Environ(), settings...))
@@ -95,11 +95,11 @@ func (w *cluster) kerberosMistakes(t *testing.T) {
 	expect("fail", "KDCs, from KRB5_CONFIG or DNS, are running", "KRB5_CONFIG="+harness.Krb5Config(t, stopped.Addr()))
 	expectClockHint(t, f)
 
-	w.kdc.Admin(t, "modprinc", "+requires_preauth", principal) // the KDC then checks the clock itself
+	cl.kdc.Admin(t, "modprinc", "+requires_preauth", principal) // the KDC then checks the clock itself
 	expectClockHint(t, f)
-	w.kdc.Admin(t, "addprinc", "-randkey", "other/127.0.0.1")
+	cl.kdc.Admin(t, "addprinc", "-randkey", "other/127.0.0.1")
 	expect("fail", "the brokers' keytabs", "KAFKA_SASL_KERBEROS_SERVICE_NAME=other")
-	w.kdc.Admin(t, "delprinc", principal)
+	cl.kdc.Admin(t, "delprinc", principal)
 	expect("fail", "does not know the principal mistaken@"+harness.Realm)
 }
 

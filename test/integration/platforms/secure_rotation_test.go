@@ -12,26 +12,26 @@ import (
 
 // The client certificate is replaced while the relay runs: first by a mismatched pair, then by a
 // valid one with another name. An ACL denies the old name, which proves that the new one is used.
-func (w *cluster) rotatedCertificate(t *testing.T) {
+func (cl *cluster) rotatedCertificate(t *testing.T) {
 	dir := t.TempDir()
 	cert := inDir(dir, "tls.crt")
 	key := inDir(dir, "tls.key")
-	first := w.ca.Issue(t, "first", time.Now().Add(time.Hour))
-	second := w.ca.Issue(t, "second", time.Now().Add(time.Hour))
+	first := cl.ca.Issue(t, "first", time.Now().Add(time.Hour))
+	second := cl.ca.Issue(t, "second", time.Now().Add(time.Hour))
 	copyFile(t, first.CertFile, cert)
 	copyFile(t, first.KeyFile, key)
-	f := w.fixture(t, "MTLS", w.tlsEnv("KAFKA_TLS_CERT_FILE="+cert, "KAFKA_TLS_KEY_FILE="+key))
+	f := cl.fixture(t, "MTLS", cl.tlsEnv("KAFKA_TLS_CERT_FILE="+cert, "KAFKA_TLS_KEY_FILE="+key))
 	r := start(t, f).Ready(t)
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 1)
 
 	copyFile(t, second.CertFile, cert) // the key is still the old one
-	w.mtls.Cut()
+	cl.mtls.Cut()
 	f.DB.Exec(t, insertRow)
 	await(t, r, "new certificates cannot be used: keeping the previous ones", "are not a valid key pair")
 	f.Events(t, 2)
 
-	w.mtls.Cut()
+	cl.mtls.Cut()
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 3)
 	if n := strings.Count(r.Log(), "new certificates cannot be used"); n != 1 {
@@ -41,11 +41,11 @@ func (w *cluster) rotatedCertificate(t *testing.T) {
 	copyFile(t, second.KeyFile, key)
 	deny := kadm.NewACLs().Deny("User:CN=first").DenyHosts("*").Allow("User:*").AllowHosts("*").
 		Operations(kadm.OpAll).Topics(f.Service).ResourcePatternType(kadm.ACLPatternPrefixed)
-	if _, err := kadm.NewClient(w.kafka.Client(t)).CreateACLs(fixture.Within(t, fixture.Limit), deny); err != nil {
+	if _, err := kadm.NewClient(cl.kafka.Client(t)).CreateACLs(fixture.Within(t, fixture.Limit), deny); err != nil {
 		t.Fatal(err)
 	}
 
-	w.mtls.Cut()
+	cl.mtls.Cut()
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 4)
 	await(t, r, "new certificates are in use")
@@ -55,18 +55,18 @@ func (w *cluster) rotatedCertificate(t *testing.T) {
 
 // The password changes on the broker first, and later in the relay's file. The relay logs the
 // failed reauthentication and recovers without a restart.
-func (w *cluster) rotatedPassword(t *testing.T) {
+func (cl *cluster) rotatedPassword(t *testing.T) {
 	const user, renewed = "rotated", password + "-2"
-	w.user(t, user, password)
+	cl.user(t, user, password)
 	path := inDir(t.TempDir(), "password")
 	writeFile(t, path, []byte(password))
-	f := w.fixture(t, "RENEW", w.tlsEnv("KAFKA_SASL_MECHANISM=SCRAM-SHA-512", "KAFKA_SASL_USERNAME="+user, "KAFKA_SASL_PASSWORD_FILE="+path))
+	f := cl.fixture(t, "RENEW", cl.tlsEnv("KAFKA_SASL_MECHANISM=SCRAM-SHA-512", "KAFKA_SASL_USERNAME="+user, "KAFKA_SASL_PASSWORD_FILE="+path))
 	r := start(t, f).Ready(t)
 	f.DB.Exec(t, insertRow)
 	f.Events(t, 1)
 
-	w.user(t, user, renewed)
-	w.renew.Cut()
+	cl.user(t, user, renewed)
+	cl.renew.Cut()
 	f.DB.Exec(t, insertRow)
 	await(t, r, "SASL_AUTHENTICATION_FAILED", `"wait":"5m0s"`)
 	if !r.Running() {
@@ -85,18 +85,18 @@ func (w *cluster) rotatedPassword(t *testing.T) {
 }
 
 // With four-second tokens, the relay must reauthenticate with a new token before each expires.
-func (w *cluster) renewedToken(t *testing.T) {
+func (cl *cluster) renewedToken(t *testing.T) {
 	// Not parallel: the issuer's token lifetime is shared.
-	w.issuer.lifetime.Store(int64(4 * time.Second))
-	defer w.issuer.lifetime.Store(int64(time.Hour))
-	issued := w.issuer.issued.Load()
-	f := w.fixture(t, "LOGIN", w.tlsEnv(append(w.client(password), "KAFKA_SASL_MECHANISM=OAUTHBEARER")...))
+	cl.issuer.lifetime.Store(int64(4 * time.Second))
+	defer cl.issuer.lifetime.Store(int64(time.Hour))
+	issued := cl.issuer.issued.Load()
+	f := cl.fixture(t, "LOGIN", cl.tlsEnv(append(cl.client(password), "KAFKA_SASL_MECHANISM=OAUTHBEARER")...))
 	r := start(t, f).Ready(t)
 
 	written := 0
-	for limit := time.Now().Add(fixture.Limit); w.issuer.issued.Load() < issued+3; written++ {
+	for limit := time.Now().Add(fixture.Limit); cl.issuer.issued.Load() < issued+3; written++ {
 		if time.Now().After(limit) {
-			t.Fatalf("%d tokens were requested", w.issuer.issued.Load()-issued)
+			t.Fatalf("%d tokens were requested", cl.issuer.issued.Load()-issued)
 		}
 		f.DB.Text(t, insertRow+" RETURNING id") // Exec would connect each time
 		time.Sleep(100 * time.Millisecond)      // a light write load

@@ -130,9 +130,9 @@ func TestSecured(t *testing.T) {
 }
 
 // user sets a user's password for both SCRAM mechanisms.
-func (w *cluster) user(t *testing.T, name, password string) {
+func (cl *cluster) user(t *testing.T, name, password string) {
 	t.Helper()
-	admin := kadm.NewClient(w.kafka.Client(t))
+	admin := kadm.NewClient(cl.kafka.Client(t))
 	for _, mechanism := range []kadm.ScramMechanism{kadm.ScramSha256, kadm.ScramSha512} { // a request may name a user once
 		user := kadm.UpsertSCRAM{User: name, Mechanism: mechanism, Iterations: 4096, Password: password}
 		altered, err := admin.AlterUserSCRAMs(fixture.Within(t, fixture.Limit), nil, []kadm.UpsertSCRAM{user})
@@ -146,9 +146,9 @@ func (w *cluster) user(t *testing.T, name, password string) {
 }
 
 // fixture configures a relay for the given listener.
-func (w *cluster) fixture(t *testing.T, listener string, env map[string]string) *fixture.Fixture {
+func (cl *cluster) fixture(t *testing.T, listener string, env map[string]string) *fixture.Fixture {
 	t.Helper()
-	options := []fixture.Option{fixture.To(w.kafka), fixture.Set("KAFKA_BROKERS", w.kafka.Listener(t, listener))}
+	options := []fixture.Option{fixture.To(cl.kafka), fixture.Set("KAFKA_BROKERS", cl.kafka.Listener(t, listener))}
 	for name, value := range env {
 		options = append(options, fixture.Set(name, value))
 	}
@@ -156,20 +156,20 @@ func (w *cluster) fixture(t *testing.T, listener string, env map[string]string) 
 }
 
 // sharedFixture returns a fixture for cases that run one after another, each of which calls configure.
-func (w *cluster) sharedFixture(t *testing.T) *fixture.Fixture {
+func (cl *cluster) sharedFixture(t *testing.T) *fixture.Fixture {
 	t.Helper()
-	f := fixture.New(t, fixture.To(w.kafka))
+	f := fixture.New(t, fixture.To(cl.kafka))
 	f.UseRelayRole(t)
 	return f
 }
 
 // configure applies the settings until the case ends, and waits for the sessions of the previous relay to end.
 // The listener "" is the plaintext one.
-func (w *cluster) configure(t *testing.T, f *fixture.Fixture, listener string, env map[string]string) {
+func (cl *cluster) configure(t *testing.T, f *fixture.Fixture, listener string, env map[string]string) {
 	t.Helper()
-	f.Setenv("KAFKA_BROKERS", w.kafka.Brokers())
+	f.Setenv("KAFKA_BROKERS", cl.kafka.Brokers())
 	if listener != "" {
-		f.Setenv("KAFKA_BROKERS", w.kafka.Listener(t, listener))
+		f.Setenv("KAFKA_BROKERS", cl.kafka.Listener(t, listener))
 	}
 	for name, value := range env {
 		f.Setenv(name, value)
@@ -181,8 +181,8 @@ func (w *cluster) configure(t *testing.T, f *fixture.Fixture, listener string, e
 }
 
 // tlsEnv returns settings that trust the broker's CA, plus the given NAME=value pairs.
-func (w *cluster) tlsEnv(more ...string) map[string]string {
-	env := map[string]string{"KAFKA_TLS": "true", "KAFKA_TLS_CA_FILE": w.ca.File}
+func (cl *cluster) tlsEnv(more ...string) map[string]string {
+	env := map[string]string{"KAFKA_TLS": "true", "KAFKA_TLS_CA_FILE": cl.ca.File}
 	for _, m := range more {
 		name, value, _ := strings.Cut(m, "=")
 		if value == "" {

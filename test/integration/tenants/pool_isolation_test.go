@@ -40,21 +40,21 @@ func createTopic(t *testing.T, ts *pooledTenants, topic string) {
 
 // othersContinue publishes for the other tenants. Before each round it calls provoke, which should
 // give the worker a reason to return to the troubled table.
-func (s isolation) othersContinue(t *testing.T, provoke func()) {
+func (i isolation) othersContinue(t *testing.T, provoke func()) {
 	t.Helper()
-	others := slices.DeleteFunc(slices.Clone(s.schemas), func(schema string) bool { return schema == s.troubled })
+	others := slices.DeleteFunc(slices.Clone(i.schemas), func(schema string) bool { return schema == i.troubled })
 	ctx := fixture.Within(t, fixture.Limit)
 	for range isolationRounds {
 		provoke()
-		s.publishBefore(ctx, t, others...)
+		i.publishBefore(ctx, t, others...)
 	}
 
-	for schema, status := range statuses(t, s.relay) {
-		if schema != s.troubled && !status.Ready {
+	for schema, status := range statuses(t, i.relay) {
+		if schema != i.troubled && !status.Ready {
 			t.Errorf("%s is not ready: %s", schema, status.Reason)
 		}
 	}
-	expectNoAlarm(t, s.relay, s.troubled)
+	expectNoAlarm(t, i.relay, i.troubled)
 }
 
 func TestLockedTableDoesNotDelayOthers(t *testing.T) {

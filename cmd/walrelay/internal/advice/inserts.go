@@ -88,7 +88,7 @@ func newInsertOrder(o *table.Outbox, info table.Info) *insertOrder {
 	return order
 }
 
-func (s *insertOrder) add(row *Row) {
+func (ord *insertOrder) add(row *Row) {
 	ev := row.Event
 	if ev.Key() == nil {
 		return
@@ -96,36 +96,36 @@ func (s *insertOrder) add(row *Row) {
 
 	in := insert{number: ev.RowID, id: row.ID, eventType: string(ev.EventType), created: ev.CreatedAt, pending: row.Pending}
 	_, _ = fmt.Sscanf(row.insert, "%d %d (%d,%d)", &in.xid, &in.command, &in.page, &in.line) // NULL leaves them 0
-	for _, c := range s.columns {
+	for _, c := range ord.columns {
 		in.values = append(in.values, string(row.Values[c.at]))
 	}
 
 	key := [3]string{string(ev.AggregateType), string(ev.AggregateID), string(ev.PartitionKey)}
-	s.aggregates[key] = append(s.aggregates[key], in)
+	ord.aggregates[key] = append(ord.aggregates[key], in)
 }
 
 // compare sorts rows by their inserts, as far as follows can confirm that.
-func (s *insertOrder) compare(a, b insert) int {
-	if s.byID {
+func (ord *insertOrder) compare(a, b insert) int {
+	if ord.byID {
 		return cmp.Compare(a.number, b.number)
 	}
 	return slices.Compare([]int64{a.xid, a.command, a.page, a.line}, []int64{b.xid, b.command, b.page, b.line})
 }
 
 // follows reports whether b was inserted after a, its predecessor by compare, in a way that the column should reflect.
-func (s *insertOrder) follows(a, b insert, c orderColumn) bool {
+func (ord *insertOrder) follows(a, b insert, c orderColumn) bool {
 	sameTransaction := a.xid != 0 && a.xid == b.xid
-	asInserted := !s.updated || (a.pending && b.pending)
+	asInserted := !ord.updated || (a.pending && b.pending)
 	switch {
-	case s.byID && c.isTime && slices.Contains(s.defaulted, c.name): // now() is the start of a transaction, and those overlap
+	case ord.byID && c.isTime && slices.Contains(ord.defaulted, c.name): // now() is the start of a transaction, and those overlap
 		return sameTransaction && asInserted
-	case s.byID:
+	case ord.byID:
 		return true
 	case !asInserted: // an ORM that sorts its updates by the primary key does so with its inserts too
 		insertedTogether := b.created.Sub(a.created).Abs() < transactionSpan
 		return insertedTogether && sameTransaction && a.command < b.command && a.id < b.id
 	}
-	return sameTransaction && (a.command < b.command || (a.page == b.page && !s.partitioned))
+	return sameTransaction && (a.command < b.command || (a.page == b.page && !ord.partitioned))
 }
 
 // tally counts the pairs of consecutive inserts by how a column changes.
@@ -136,17 +136,17 @@ type tally struct {
 	example               string // of a fall
 }
 
-func (s *insertOrder) count(column int) (t tally) {
-	c := s.columns[column]
+func (ord *insertOrder) count(column int) (t tally) {
+	c := ord.columns[column]
 	byType := make(map[string]string)
-	for _, rows := range s.aggregates {
+	for _, rows := range ord.aggregates {
 		seen := make(map[string]bool)
 		for i, b := range rows {
 			value := b.values[column]
 			t.varies = t.varies || cmp.Or(byType[b.eventType], value) != value
 			byType[b.eventType] = value
 
-			if i == 0 || value == "" || rows[i-1].values[column] == "" || !s.follows(rows[i-1], b, c) {
+			if i == 0 || value == "" || rows[i-1].values[column] == "" || !ord.follows(rows[i-1], b, c) {
 				clear(seen)
 				seen[value] = true
 				continue
@@ -179,26 +179,26 @@ func (t tally) disagrees(c orderColumn) bool {
 }
 
 // warning returns nil unless a column disagrees with the order of the inserts.
-func (s *insertOrder) warning(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (*Warning, error) {
+func (ord *insertOrder) warning(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (*Warning, error) {
 	why, err := o.WhyUnordered(ctx, conn, info)
 	if err != nil {
 		return nil, err
 	}
 
-	s.byID = why == "" && info.Model.OrderedByID()
+	ord.byID = why == "" && info.Model.OrderedByID()
 	err = postgres.Query(ctx, conn, `/* walrelay:updated-rows */
 SELECT coalesce(sum(pg_stat_get_tuples_inserted(part)) <= 4 * sum(pg_stat_get_tuples_updated(part)), true),
        ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND atthasdef)
-FROM unnest(`+table.TreeSQL("$1::oid")+`) part`, info.TableOID).Scan(&s.updated, &s.defaulted)
+FROM unnest(`+table.TreeSQL("$1::oid")+`) part`, info.TableOID).Scan(&ord.updated, &ord.defaulted)
 	if err != nil {
 		return nil, fmt.Errorf("read the statistics of %s: %w", o.Table, err)
 	}
 
-	for _, rows := range s.aggregates {
-		slices.SortFunc(rows, s.compare)
+	for _, rows := range ord.aggregates {
+		slices.SortFunc(rows, ord.compare)
 	}
 
-	c, t, found := s.disagreement()
+	c, t, found := ord.disagreement()
 	if !found {
 		return nil, nil
 	}
@@ -213,10 +213,10 @@ FROM unnest(`+table.TreeSQL("$1::oid")+`) part`, info.TableOID).Scan(&s.updated,
 }
 
 // disagreement returns a column that disagrees with the inserts. A version or position takes precedence over the times, also if it agrees.
-func (s *insertOrder) disagreement() (column orderColumn, counted tally, found bool) {
+func (ord *insertOrder) disagreement() (column orderColumn, counted tally, found bool) {
 	confirmed := false
-	for i, c := range s.columns {
-		t := s.count(i)
+	for i, c := range ord.columns {
+		t := ord.count(i)
 		switch {
 		case t.disagrees(c) && !c.isTime:
 			return c, t, true

@@ -17,16 +17,16 @@ type estimate struct {
 }
 
 // text returns the progress line.
-func (p *estimate) text(done, total int, now time.Time) string {
-	text := fmt.Sprintf("%s: %d of %s", p.what, done, printer.Count(total, "row"))
-	if p.firstDone == 0 {
-		p.firstAt = now
-		p.firstDone = done
+func (e *estimate) text(done, total int, now time.Time) string {
+	text := fmt.Sprintf("%s: %d of %s", e.what, done, printer.Count(total, "row"))
+	if e.firstDone == 0 {
+		e.firstAt = now
+		e.firstDone = done
 	}
-	if done <= p.firstDone {
+	if done <= e.firstDone {
 		return text
 	}
 
-	left := now.Sub(p.firstAt) / time.Duration(done-p.firstDone) * time.Duration(total-done)
+	left := now.Sub(e.firstAt) / time.Duration(done-e.firstDone) * time.Duration(total-done)
 	return fmt.Sprintf("%s, about %v left", text, max(time.Second, left.Round(time.Second)))
 }

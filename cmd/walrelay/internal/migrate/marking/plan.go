@@ -62,37 +62,37 @@ type build struct {
 	leftover bool // an interrupted build has left an invalid index
 }
 
-func (f inputs) steps() (all []Step) {
+func (in inputs) steps() (all []Step) {
 	add := func(s Step) {
 		if len(s.SQL) > 0 {
 			all = append(all, s)
 		}
 	}
-	add(f.columnsStep())
+	add(in.columnsStep())
 
-	for _, i := range f.indexes {
+	for _, i := range in.indexes {
 		add(i.buildStep())
-		if f.partitioned { // CONCURRENTLY is not supported here, but PostgreSQL only attaches the indexes of the partitions
-			add(f.locked("attach the indexes of the partitions", fmt.Sprintf("CREATE INDEX %s ON %s %s", i.name, f.table.SQL(), i.definition)))
+		if in.partitioned { // CONCURRENTLY is not supported here, but PostgreSQL only attaches the indexes of the partitions
+			add(in.locked("attach the indexes of the partitions", fmt.Sprintf("CREATE INDEX %s ON %s %s", i.name, in.table.SQL(), i.definition)))
 		}
 	}
 
-	add(Step{Title: "grant the privileges for mark", SQL: f.grants, Transaction: true})
-	if len(f.indexes) > 0 { // autovacuum does not notice new columns
-		add(Step{Title: "update the planner's statistics", SQL: []string{"ANALYZE " + f.table.SQL()}})
+	add(Step{Title: "grant the privileges for mark", SQL: in.grants, Transaction: true})
+	if len(in.indexes) > 0 { // autovacuum does not notice new columns
+		add(Step{Title: "update the planner's statistics", SQL: []string{"ANALYZE " + in.table.SQL()}})
 	}
 
 	return all
 }
 
-func (f inputs) locked(title string, statements ...string) Step {
-	return Step{Title: title, SQL: append(postgres.LockBrieflySQL(f.table.SQL()), statements...), Transaction: true}
+func (in inputs) locked(title string, statements ...string) Step {
+	return Step{Title: title, SQL: append(postgres.LockBrieflySQL(in.table.SQL()), statements...), Transaction: true}
 }
 
 // newColumns returns the names of the columns to add.
-func (f inputs) newColumns() []string {
-	names := []string{f.addPublishedAt, f.addCreatedAt}
-	if f.addOrder {
+func (in inputs) newColumns() []string {
+	names := []string{in.addPublishedAt, in.addCreatedAt}
+	if in.addOrder {
 		names = append(names, table.OrderColumn)
 	}
 	return slices.DeleteFunc(names, func(name string) bool { return name == "" })
@@ -100,23 +100,23 @@ func (f inputs) newColumns() []string {
 
 // columnsStep adds each column with at most a constant default, for which PostgreSQL does not rewrite the
 // table, and then sets the default for new rows.
-func (f inputs) columnsStep() Step {
+func (in inputs) columnsStep() Step {
 	var sql []string
 	alter := func(format string, args ...any) {
-		sql = append(sql, "ALTER TABLE "+f.table.SQL()+" "+fmt.Sprintf(format, args...))
+		sql = append(sql, "ALTER TABLE "+in.table.SQL()+" "+fmt.Sprintf(format, args...))
 	}
 
-	if f.addPublishedAt != "" {
-		column := postgres.Ident(f.addPublishedAt)
+	if in.addPublishedAt != "" {
+		column := postgres.Ident(in.addPublishedAt)
 		alter("ADD %s pg_catalog.timestamptz", column)
-		sql = append(sql, fmt.Sprintf("COMMENT ON COLUMN %s.%s IS '%s'", f.table.SQL(), column, table.MarkComment))
+		sql = append(sql, fmt.Sprintf("COMMENT ON COLUMN %s.%s IS '%s'", in.table.SQL(), column, table.MarkComment))
 	}
 
-	if f.addCreatedAt != "" {
-		alter("ADD %s pg_catalog.timestamptz", postgres.Ident(f.addCreatedAt))
-		alter("ALTER %s SET DEFAULT pg_catalog.clock_timestamp()", postgres.Ident(f.addCreatedAt))
+	if in.addCreatedAt != "" {
+		alter("ADD %s pg_catalog.timestamptz", postgres.Ident(in.addCreatedAt))
+		alter("ALTER %s SET DEFAULT pg_catalog.clock_timestamp()", postgres.Ident(in.addCreatedAt))
 	}
-	if f.addOrder { // nullable, because a writer that inserts whole rows supplies NULL
+	if in.addOrder { // nullable, because a writer that inserts whole rows supplies NULL
 		alter("ADD %s bigint DEFAULT 0", table.OrderColumn)
 		alter("ALTER %s SET DEFAULT %s", table.OrderColumn, orderDefault)
 	}
@@ -124,18 +124,18 @@ func (f inputs) columnsStep() Step {
 		return Step{}
 	}
 
-	return f.locked("add "+strings.Join(f.newColumns(), ", "), sql...)
+	return in.locked("add "+strings.Join(in.newColumns(), ", "), sql...)
 }
 
-func (f inputs) warning() string {
-	if len(f.newColumns()) == 0 {
+func (in inputs) warning() string {
+	if len(in.newColumns()) == 0 {
 		return ""
 	}
 
 	text := fmt.Sprintf("Table %s gets new columns: %s. A logical subscriber of the table stops until it has them too. COPY without a column list "+
-		"fails, and a statement that was prepared with * must be prepared again.", f.table, strings.Join(f.newColumns(), ", "))
-	if f.droppedMark != nil {
-		return fmt.Sprintf("Warning: %v. %s", f.droppedMark, text)
+		"fails, and a statement that was prepared with * must be prepared again.", in.table, strings.Join(in.newColumns(), ", "))
+	if in.droppedMark != nil {
+		return fmt.Sprintf("Warning: %v. %s", in.droppedMark, text)
 	}
 	return text
 }
