@@ -103,7 +103,7 @@ func (k *keptRows) markAll(ctx context.Context) error {
 			return err
 		}
 
-		locked, err := st.outbox.StillPending(ctx, conn, st.info, seen)
+		locked, err := stillPending(ctx, conn, st.outbox, st.info, seen)
 		if err != nil {
 			return err
 		}

@@ -2,6 +2,8 @@ package replication
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -20,7 +22,7 @@ type sweepPosition struct {
 	table    uint32 // OID
 	timedOut bool   // an index exists, but a scan through it hit the statement timeout
 	rows     int    // size of the next range
-	sampled  string // the table.Range bound after which the next sample starts
+	sampled  string // the idRange bound after which the next sample starts
 	fullPass bool
 	passed   string // the bound after which the next full pass starts
 }
@@ -55,8 +57,8 @@ func (sw *sweep) scan(ctx context.Context, conn *pgx.Conn) (ids []string, comple
 		return nil, false, err
 	}
 
-	p.sampled = r.Through
-	complete = r == table.Range{}
+	p.sampled = r.through
+	complete = r == idRange{}
 	if len(ids) == 0 && !complete && info.Layout.Unindexed && info.Model.HasIntegerID() {
 		ids, err = o.FirstIDs(ctx, conn, info, o.BacklogSQL(info), sweepRows)
 	}
@@ -78,7 +80,7 @@ func (sw *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, e
 
 		first = append(first, ids...)
 		if len(ids) > 0 && !info.Model.OrderedByID() {
-			first, err = o.StillPending(ctx, conn, info, first) // sorts them
+			first, err = stillPending(ctx, conn, o, info, first) // sorts them
 			if err != nil {
 				return nil, err
 			}
@@ -86,10 +88,10 @@ func (sw *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, e
 
 		first = first[:min(len(first), sweepRows)]
 		if len(first) == 0 {
-			p.passed = r.Through
+			p.passed = r.through
 		}
 
-		after = r.Through
+		after = r.through
 		if after == "" || len(first) == sweepRows && info.Model.OrderedByID() {
 			return first, nil
 		}
@@ -101,14 +103,14 @@ func (sw *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, e
 }
 
 // scanRange returns the first pending ids of the range that follows a bound.
-func (sw *sweep) scanRange(ctx context.Context, conn *pgx.Conn, after string) (ids []string, r table.Range, err error) {
+func (sw *sweep) scanRange(ctx context.Context, conn *pgx.Conn, after string) (ids []string, r idRange, err error) {
 	o := sw.session.outbox
 	info := sw.session.info
 	p := sw.position
 	for {
-		r, err = o.NextRange(ctx, conn, after, p.rows)
+		r, err = nextRange(ctx, conn, o, after, p.rows)
 		if err == nil {
-			ids, err = o.FirstIDs(ctx, conn, info, o.PendingSQL(info)+" AND "+o.RangeSQL(r), sweepRows)
+			ids, err = o.FirstIDs(ctx, conn, info, o.PendingSQL(info)+" AND "+rangeSQL(o, r), sweepRows)
 		}
 		if !tooSlow(err) || p.rows == 1 {
 			p.rows = min(2*p.rows, table.RangeRows)
@@ -120,3 +122,43 @@ func (sw *sweep) scanRange(ctx context.Context, conn *pgx.Conn, after string) (i
 
 // tooSlow reports whether a statement timed out for a reason other than a lock.
 func tooSlow(err error) bool { return postgres.IsTimeout(err) && !postgres.IsLockTimeout(err) }
+
+// idRange is an interval of row ids. Its bounds are SQL literals; an empty one means unbounded.
+type idRange struct{ after, through string }
+
+// rangeSQL returns the SQL condition that a row is in the range.
+func rangeSQL(o *table.Outbox, r idRange) string {
+	id := postgres.Ident(o.Columns.ID)
+	sql := "true"
+	if r.after != "" {
+		sql += " AND " + id + " > " + r.after
+	}
+	if r.through != "" {
+		sql += " AND " + id + " <= " + r.through
+	}
+	return sql
+}
+
+// nextRange returns the range of that many rows after a bound. It requires Layout.OrderedIDs.
+func nextRange(ctx context.Context, conn *pgx.Conn, o *table.Outbox, after string, rows int) (idRange, error) {
+	r := idRange{after: after}
+	last, err := postgres.QuerySimple(ctx, conn.PgConn(),
+		fmt.Sprintf("/* walrelay:range */ SELECT %[1]s FROM %[2]s WHERE %[3]s ORDER BY %[1]s OFFSET %[4]d LIMIT 1",
+			postgres.Ident(o.Columns.ID), o.Table.SQL(), rangeSQL(o, r), rows-1))
+	if len(last) > 0 {
+		r.through = postgres.Literal(last[0][0])
+	}
+	return r, err
+}
+
+// stillPending returns those of the ids whose rows are pending, in polling order.
+func stillPending(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, ids []string) ([]string, error) {
+	if len(ids) == 0 {
+		return nil, nil
+	}
+
+	id := "l." + postgres.Ident(o.Columns.ID)
+	rows := postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:suspects */ SELECT %s::text FROM %s l WHERE %s AND %s ORDER BY %s",
+		id, o.Table.SQL(), info.Model.IDInSQL(id, "$1::text[]::"+info.Model.IDArrayType()), o.PendingSQL(info), strings.Join(info.Model.Order, ", ")), ids)
+	return postgres.Collect(rows, pgx.RowTo[string])
+}

@@ -110,3 +110,6 @@ FROM (SELECT) one LEFT JOIN pg_class q ON q.oid = $3::oid AND q.oid = (
 		info.TableOID, o.Columns.ID, info.Layout.Sequence, int64(math.MinInt64)).Scan(&s.Filenode, &s.Last)
 	return s, err
 }
+
+// RangeRows is the number of rows that one statement of an incremental scan reads at most.
+const RangeRows = 100_000

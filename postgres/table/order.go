@@ -3,6 +3,7 @@ package table
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -118,4 +119,11 @@ FROM (SELECT count(*) FROM (SELECT %[2]s FROM %[3]s l WHERE %[4]s AND %[5]s = 0 
 		return false, fmt.Errorf("look for rows that predate %s: %w", OrderColumn, err)
 	}
 	return found, nil
+}
+
+// FirstIDs returns the ids of the first rows that match an SQL condition, in polling order.
+func (o *Outbox) FirstIDs(ctx context.Context, conn *pgx.Conn, info Info, where string, limit int) ([]string, error) {
+	rows := postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:open-rows */ SELECT l.%s::text FROM %s l WHERE %s ORDER BY %s LIMIT $1",
+		postgres.Ident(o.Columns.ID), o.Table.SQL(), where, strings.Join(info.Model.Order, ", ")), pgx.QueryExecModeExec, limit)
+	return postgres.Collect(rows, pgx.RowTo[string])
 }
