@@ -6,15 +6,15 @@ type Supervised struct{ *Relay }
 // ReachesKafka reports whether Kafka responded when the relay last contacted it. It is also
 // false for a leader that has lost some of the brokers, and for an unassigned relay that has not
 // reached all of them yet.
-func (r Supervised) ReachesKafka() bool { return r.host.reachesKafka() }
+func (s Supervised) ReachesKafka() bool { return s.host.reachesKafka() }
 
 // Verification reports whether the relay has checked its table and privileges, by publishing or as a
 // standby, and returns the problem that it found.
-func (r Supervised) Verification() (done bool, problem error) {
-	if why := r.source.tables.Settings.Waiting(); why != nil {
+func (s Supervised) Verification() (done bool, problem error) {
+	if why := s.source.tables.Settings.Waiting(); why != nil {
 		return true, why
 	}
-	if err := r.source.fitness.err(); err != errUnverified {
+	if err := s.source.fitness.err(); err != errUnverified {
 		return true, err
 	}
 	return false, nil
@@ -22,10 +22,10 @@ func (r Supervised) Verification() (done bool, problem error) {
 
 // CanPublish reports whether the relay should be given work, or keep it: it reaches Kafka, it can
 // connect to PostgreSQL, it does not wait for its settings, and as a standby it has verified its table and privileges.
-func (r Supervised) CanPublish() bool {
-	src := r.source
+func (s Supervised) CanPublish() bool {
+	src := s.source
 	if src.tables.Settings.Waiting() != nil {
 		return false
 	}
-	return r.ReachesKafka() && !src.fitness.disconnected.Load() && (!src.view().Standby || src.fitness.err() == nil)
+	return s.ReachesKafka() && !src.fitness.disconnected.Load() && (!src.view().Standby || src.fitness.err() == nil)
 }

@@ -81,9 +81,9 @@ func newSingle(cfg config.Config, o Options) (*Relay, error) {
 	return p, nil
 }
 
-func (p *Relay) newRegistry() *prometheus.Registry {
+func (r *Relay) newRegistry() *prometheus.Registry {
 	reg := prometheus.NewRegistry()
-	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), buildInfo(p.options.Version))
+	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), buildInfo(r.options.Version))
 	return reg
 }
 
@@ -96,25 +96,25 @@ func buildInfo(version string) prometheus.Collector {
 
 // Handler serves the status page at /, and /status, /status.json, /metrics, /healthz, /readyz and /readyz/replica. It has
 // no authentication. It also works below a prefix, with [net/http.StripPrefix].
-func (p *Relay) Handler() nethttp.Handler { return p.handler }
+func (r *Relay) Handler() nethttp.Handler { return r.handler }
 
 // Run publishes until ctx is cancelled, and then waits for the events in flight. Call it once. It retries transient
 // errors, and restarts a failed shard, pipeline or tenant. After it has returned, nothing is published.
-func (p *Relay) Run(ctx context.Context) error {
+func (r *Relay) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
 	monitoring, stop := context.WithCancel(context.WithoutCancel(ctx)) // the metrics stay current during shutdown
 	defer stop()
-	if p.monitored != nil {
-		wg.Go(func() { p.monitored.Monitor(monitoring) })
+	if r.monitored != nil {
+		wg.Go(func() { r.monitored.Monitor(monitoring) })
 	}
 
-	return p.relay.Run(ctx)
+	return r.relay.Run(ctx)
 }
 
 // Ready returns nil if the relay is ready, or the reason why it is not.
-func (p *Relay) Ready() error { return p.relay.Ready() }
+func (r *Relay) Ready() error { return r.relay.Ready() }
 
 // Abort ends the wait for the events in flight, so that Run returns. Unconfirmed events are redelivered after the next start.
-func (p *Relay) Abort() { p.relay.Abort() }
+func (r *Relay) Abort() { r.relay.Abort() }

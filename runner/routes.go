@@ -17,28 +17,28 @@ import (
 )
 
 // groupRoutes serves the whole group, or the pipelines that a request selects.
-func (p *Relay) groupRoutes(g *supervisor.Group, all []config.Pipeline) http.Options {
+func (r *Relay) groupRoutes(g *supervisor.Group, all []config.Pipeline) http.Options {
 	return http.Options{
-		Metrics: prometheus.Gatherers{p.newRegistry(), g},
+		Metrics: prometheus.Gatherers{r.newRegistry(), g},
 		Select: func(name, shard string) (http.Options, bool) {
 			members := slices.DeleteFunc(g.Pipelines(), func(m *supervisor.Pipeline) bool {
 				return !config.Selects(name, m.Settings.Name) || shard != "" && shard != strconv.Itoa(m.Settings.Shard)
 			})
 			if len(members) == 1 && members[0].Settings.Name == name {
-				return http.Options{Ready: members[0].Ready, Status: p.reporter(members[0].Settings, members[0].Status)}, true
+				return http.Options{Ready: members[0].Ready, Status: r.reporter(members[0].Settings, members[0].Status)}, true
 			}
 			configured := name == "" || slices.ContainsFunc(all, func(c config.Pipeline) bool { return c.Name == name })
-			return p.overviewRoutes(members), len(members) > 0 || configured && shard == ""
+			return r.overviewRoutes(members), len(members) > 0 || configured && shard == ""
 		},
 	}
 }
 
-func (p *Relay) overviewRoutes(members []*supervisor.Pipeline) http.Options {
+func (r *Relay) overviewRoutes(members []*supervisor.Pipeline) http.Options {
 	return http.Options{
 		Ready:        func() error { return supervisor.Ready(members) },
 		ReplicaReady: func() error { return supervisor.ReplicaReady(members) },
 		Overview: func(filter string, limit int) any {
-			info := p.info()
+			info := r.info()
 			reports := make([]status.Report, len(members))
 			databases := make(map[string]status.Report) // by URL, because parsing one reads files
 			for i, m := range members {
@@ -58,22 +58,22 @@ func (p *Relay) overviewRoutes(members []*supervisor.Pipeline) http.Options {
 }
 
 // reporter returns a function that reports on one relay of the process.
-func (p *Relay) reporter(of config.Pipeline, current func() relay.Status) func() any {
+func (r *Relay) reporter(of config.Pipeline, current func() relay.Status) func() any {
 	fixed := status.NewReport(of)
 	return func() any {
 		s := fixed
 		s.Status = current()
-		s.ProcessInfo = p.info()
+		s.ProcessInfo = r.info()
 		s.Now = s.Clock() // a pipeline that has not started has no relay to set it
 		s.Classify(s.Now)
 		return s
 	}
 }
 
-func (p *Relay) info() status.ProcessInfo {
-	info := status.ProcessInfo{Version: p.options.Version, PID: os.Getpid(), PIDScope: status.PIDScope()}
-	if p.options.Internal.LogLevel != nil {
-		info.LogLevel = strings.ToLower(p.options.Internal.LogLevel.Level().String())
+func (r *Relay) info() status.ProcessInfo {
+	info := status.ProcessInfo{Version: r.options.Version, PID: os.Getpid(), PIDScope: status.PIDScope()}
+	if r.options.Internal.LogLevel != nil {
+		info.LogLevel = strings.ToLower(r.options.Internal.LogLevel.Level().String())
 	}
 	return info
 }

@@ -12,39 +12,39 @@ import (
 // ProbeSQL returns the change that a Settler makes, for the rows that an SQL condition selects, whether or not they are
 // pending. The condition may end in ORDER BY and LIMIT. The statement returns a row for each row that it changes, and
 // belongs after setup, in a transaction that is rolled back.
-func (s Target) ProbeSQL(condition string) (setup, statement string) {
-	s.Open = func(string) string { return "true" }
-	s.Generation = ""
+func (t Target) ProbeSQL(condition string) (setup, statement string) {
+	t.Open = func(string) string { return "true" }
+	t.Generation = ""
 
-	id, secondary := s.inputTypes()
+	id, secondary := t.inputTypes()
 	wanted := fmt.Sprintf("select id::%s, event_id::%s, row_number() over () as n from (select %s, %s from %s where %s for update skip locked) r (id, event_id)",
-		id, secondary, postgres.Ident(s.Keys.ID.Name), postgres.Ident(s.Keys.SecondaryKey.Name), s.Table.SQL(), condition)
-	change := s.expand(s.changeSQL("{wanted}", "wanted", "", "true"), "{wanted}", wanted)
-	return fmt.Sprintf("set local row_security = %t", s.Policies), searchpath.WithUserPath("/* walrelay:trial */ " + change + " select from touched")
+		id, secondary, postgres.Ident(t.Keys.ID.Name), postgres.Ident(t.Keys.SecondaryKey.Name), t.Table.SQL(), condition)
+	change := t.expand(t.changeSQL("{wanted}", "wanted", "", "true"), "{wanted}", wanted)
+	return fmt.Sprintf("set local row_security = %t", t.Policies), searchpath.WithUserPath("/* walrelay:trial */ " + change + " select from touched")
 }
 
 // changeSQL returns the WITH clause of settleSQL, which makes the change. The SQL condition allowed can veto it.
-func (s Target) changeSQL(wanted, ready, deadLetters, allowed string) string {
+func (t Target) changeSQL(wanted, ready, deadLetters, allowed string) string {
 	change := ""
 	unsettled := ""
 
-	switch s.After {
+	switch t.After {
 	case checkpoint.Mark:
-		change = "update {table} o set " + s.Mark
+		change = "update {table} o set " + t.Mark
 	case checkpoint.Delete:
 		change = "delete from {table} o"
 	default:
-		panic("checkpoint: " + string(s.After) + " settles nothing")
+		panic("checkpoint: " + string(t.After) + " settles nothing")
 	}
 
-	if s.skipsMarked(deadLetters) {
+	if t.skipsMarked(deadLetters) {
 		// CASE hides the condition from the planner. It could otherwise choose the partial polling
 		// index and scan the whole backlog for each row.
-		unsettled = "and case when " + s.Open("o") + " then true end"
+		unsettled = "and case when " + t.Open("o") + " then true end"
 	}
 
-	if s.RequireUnique { // a scalar subquery fails if it returns more than one row
-		unsettled += " and (select true from {table} o where {same} and case when " + s.Open("o") + " then true end) is not false"
+	if t.RequireUnique { // a scalar subquery fails if it returns more than one row
+		unsettled += " and (select true from {table} o where {same} and case when " + t.Open("o") + " then true end) is not false"
 	}
 
 	return `
@@ -71,12 +71,12 @@ func (s Target) changeSQL(wanted, ready, deadLetters, allowed string) string {
 
 // skipsMarked reports whether the statement leaves a marked row alone. A published row is deleted even if it is marked. A
 // marked row that was to be dead-lettered gets no dead letter, so the statement must report it, or its key would stay blocked.
-func (s Target) skipsMarked(deadLetters string) bool {
-	return s.After == checkpoint.Mark || deadLetters != ""
+func (t Target) skipsMarked(deadLetters string) bool {
+	return t.After == checkpoint.Mark || deadLetters != ""
 }
 
 // expand replaces the placeholders of a statement, and those in more.
-func (s Target) expand(statement string, more ...string) string {
-	return strings.NewReplacer(append(more, "{table}", s.Table.SQL(), "{id}", postgres.Ident(s.Keys.ID.Name),
-		"{event_id}", postgres.Ident(s.Keys.SecondaryKey.Name), "{same}", s.sameRowSQL(), "{guard}", s.Guard, "{days}", s.daysSQL)...).Replace(statement)
+func (t Target) expand(statement string, more ...string) string {
+	return strings.NewReplacer(append(more, "{table}", t.Table.SQL(), "{id}", postgres.Ident(t.Keys.ID.Name),
+		"{event_id}", postgres.Ident(t.Keys.SecondaryKey.Name), "{same}", t.sameRowSQL(), "{guard}", t.Guard, "{days}", t.daysSQL)...).Replace(statement)
 }

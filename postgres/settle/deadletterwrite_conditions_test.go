@@ -43,34 +43,34 @@ func positionAt(lsn pglogrepl.LSN) outbox.Position {
 }
 
 // prepareEncounter queues the dead letter of row a.
-func (x *table) prepareEncounter(target Target, columns DeadLetterColumns, e encounter) {
-	x.t.Helper()
-	x.deadLetters = NewDeadLetterBuffer(true)
-	x.deadLetters.Begin(columns, BlockedKeys{}, nil)
-	x.restart(target)
-	x.insert(x.app, "a")
+func (tbl *table) prepareEncounter(target Target, columns DeadLetterColumns, e encounter) {
+	tbl.t.Helper()
+	tbl.deadLetters = NewDeadLetterBuffer(true)
+	tbl.deadLetters.Begin(columns, BlockedKeys{}, nil)
+	tbl.restart(target)
+	tbl.insert(tbl.app, "a")
 	if target.Keys == onlyID {
-		id := x.rows["a"].Row.ID()
-		x.rows["a"] = checkpoint.Pending{Row: onlyID.Row(id, id)}
+		id := tbl.rows["a"].Row.ID()
+		tbl.rows["a"] = checkpoint.Pending{Row: onlyID.Row(id, id)}
 	}
 
-	x.exec(x.app, fmt.Sprintf(`delete from "Outbox events_dead_letter";
+	tbl.exec(tbl.app, fmt.Sprintf(`delete from "Outbox events_dead_letter";
 		insert into "Outbox events_dead_letter" (letter, seq, uid, aggregate_id, payload, letter_reason, letter_position) overriding system value
 		select 1000000, seq, uid, aggregate_id, payload, 'poison', '%v' from "Outbox events";
 		update "Outbox events_dead_letter" set %s; %s`, positionAt(20), strings.Join(append(e.existing, "letter_code = 'old'"), ", "), e.row))
-	x.deadLetters.Add(x.rows["a"].Row, []byte("a"), positionAt(e.lsn), DeadLetter{Reason: Poison, Code: "new"})
+	tbl.deadLetters.Add(tbl.rows["a"].Row, []byte("a"), positionAt(e.lsn), DeadLetter{Reason: Poison, Code: "new"})
 }
 
 // expectEncounters describes each dead letter as old, displaced or new. A reopened one has the number of the old one.
-func (x *table) expectEncounters(target Target, columns DeadLetterColumns, all []encounter) {
-	x.t.Helper()
+func (tbl *table) expectEncounters(target Target, columns DeadLetterColumns, all []encounter) {
+	tbl.t.Helper()
 	for _, e := range all {
-		x.prepareEncounter(target, columns, e)
-		x.settle("a")
-		got := x.db.Text(x.t, `select string_agg(case when seq < 0 then 'displaced' when letter = 1000000 and letter_code = 'new' then 'reopened'
+		tbl.prepareEncounter(target, columns, e)
+		tbl.settle("a")
+		got := tbl.db.Text(tbl.t, `select string_agg(case when seq < 0 then 'displaced' when letter = 1000000 and letter_code = 'new' then 'reopened'
 			else letter_code end, ' ' order by letter desc) from "Outbox events_dead_letter"`)
 		if got != e.want {
-			x.t.Errorf("with %s, %+v gives %q", target.After, e, got)
+			tbl.t.Errorf("with %s, %+v gives %q", target.After, e, got)
 		}
 	}
 }

@@ -20,35 +20,35 @@ const deadLetterTable = `; drop table if exists "Outbox events_dead_letter"; cre
 	add letter_done_at timestamptz, add unique (seq, uid)`
 
 // deadLetter starts a new session and queues dead letters for the named rows.
-func (x *table) deadLetter(names ...string) {
-	x.t.Helper()
-	if x.deadLetters == nil {
-		x.deadLetters = NewDeadLetterBuffer(true)
+func (tbl *table) deadLetter(names ...string) {
+	tbl.t.Helper()
+	if tbl.deadLetters == nil {
+		tbl.deadLetters = NewDeadLetterBuffer(true)
 	}
 
-	x.deadLetters.Begin(DeadLetterColumns{ID: "seq", EventID: "uid", Unique: "seq, uid", Names: []string{"seq", "uid", "aggregate_id", "payload"},
+	tbl.deadLetters.Begin(DeadLetterColumns{ID: "seq", EventID: "uid", Unique: "seq, uid", Names: []string{"seq", "uid", "aggregate_id", "payload"},
 		Values: []string{"(w.o).seq", "(w.o).uid", "(w.o).aggregate_id", "(w.o).payload"},
 		Key:    "(w.o).aggregate_id", Open: `(w.o)."sent at" is null`}, BlockedKeys{}, nil)
 
 	for _, name := range names {
-		x.deadLetters.Add(x.rows[name].Row, []byte(name), outbox.Position{}, DeadLetter{Reason: Poison, Topic: "t", Err: "because\x00"})
+		tbl.deadLetters.Add(tbl.rows[name].Row, []byte(name), outbox.Position{}, DeadLetter{Reason: Poison, Topic: "t", Err: "because\x00"})
 	}
 	columns := testColumns
 	columns.AggregateID = "aggregate_id"
-	x.settler = NewSettler(x.db.Connect(x.t), TimestampTarget(testTable, columns, x.settler.After), x.deadLetters)
+	tbl.settler = NewSettler(tbl.db.Connect(tbl.t), TimestampTarget(testTable, columns, tbl.settler.After), tbl.deadLetters)
 }
 
 // deadLetterKeys returns the keys in the dead-letter table, in order.
-func (x *table) deadLetterKeys() string {
-	x.t.Helper()
-	return x.db.Text(x.t, `select coalesce(string_agg(letter_key, ' ' order by letter), '') from "Outbox events_dead_letter"
+func (tbl *table) deadLetterKeys() string {
+	tbl.t.Helper()
+	return tbl.db.Text(tbl.t, `select coalesce(string_agg(letter_key, ' ' order by letter), '') from "Outbox events_dead_letter"
 		where letter_key = aggregate_id and letter_error = 'because' and payload is not null`)
 }
 
-func (x *table) expectDeadLetters(want string) {
-	x.t.Helper()
-	if got := x.deadLetterKeys(); got != want {
-		x.t.Errorf("the dead-letter table has %q, want %q", got, want)
+func (tbl *table) expectDeadLetters(want string) {
+	tbl.t.Helper()
+	if got := tbl.deadLetterKeys(); got != want {
+		tbl.t.Errorf("the dead-letter table has %q, want %q", got, want)
 	}
 }
 

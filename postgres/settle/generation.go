@@ -8,9 +8,9 @@ import (
 )
 
 // inputTypes returns the element types of the settle statement's key arrays.
-func (s Target) inputTypes() (id, secondary string) {
-	id, secondary = s.Keys.types()
-	if s.Generation != "" {
+func (t Target) inputTypes() (id, secondary string) {
+	id, secondary = t.Keys.types()
+	if t.Generation != "" {
 		secondary = "text"
 	}
 	return id, secondary
@@ -18,8 +18,8 @@ func (s Target) inputTypes() (id, secondary string) {
 
 // inputRows returns the rows as the settle statement takes them. If ids can be reused, it replaces
 // the secondary key with "generation/xid".
-func (s Target) inputRows(rows []checkpoint.Pending) []checkpoint.Pending {
-	if s.Generation == "" {
+func (t Target) inputRows(rows []checkpoint.Pending) []checkpoint.Pending {
+	if t.Generation == "" {
 		return rows
 	}
 
@@ -34,19 +34,19 @@ func (s Target) inputRows(rows []checkpoint.Pending) []checkpoint.Pending {
 
 // sameGenerationSQL returns the condition that the ids have not restarted since input row w was
 // inserted.
-func (s Target) sameGenerationSQL() string {
-	return "split_part(w.event_id, '/', 1)::bigint = " + s.Generation
+func (t Target) sameGenerationSQL() string {
+	return "split_part(w.event_id, '/', 1)::bigint = " + t.Generation
 }
 
 // sameOriginSQL returns the condition that table row o and input row w, which have the same id, are
 // the same event: the ids have not restarted, or w's transaction wrote o.
-func (s Target) sameOriginSQL() string {
-	return "(" + s.sameGenerationSQL() + " or o.xmin::text = split_part(w.event_id, '/', 2))"
+func (t Target) sameOriginSQL() string {
+	return "(" + t.sameGenerationSQL() + " or o.xmin::text = split_part(w.event_id, '/', 2))"
 }
 
 // DeadLetterGenerationSQL returns the generation to store with a dead letter, for use in
 // DeadLetterColumns.Values. A row that is still in the outbox has the current generation. A deleted row, which is
 // rebuilt from w.record, has it only if the ids have not restarted since its insert.
-func (s Target) DeadLetterGenerationSQL() string {
-	return fmt.Sprintf("case when w.record = '' or %s then %s else %d end", s.sameGenerationSQL(), s.Generation, checkpoint.UnknownGeneration)
+func (t Target) DeadLetterGenerationSQL() string {
+	return fmt.Sprintf("case when w.record = '' or %s then %s else %d end", t.sameGenerationSQL(), t.Generation, checkpoint.UnknownGeneration)
 }

@@ -8,17 +8,17 @@ import (
 )
 
 // orderByInitial makes the first letter of each row's name its record key.
-func (x *table) orderByInitial() {
-	for name, p := range x.rows {
+func (tbl *table) orderByInitial() {
+	for name, p := range tbl.rows {
 		p.Key = checkpoint.KeyHash(name[0])
-		x.rows[name] = p
+		tbl.rows[name] = p
 	}
 }
 
-func (x *table) expectState(want string) {
-	x.t.Helper()
-	if got := x.state(); got != want {
-		x.t.Errorf("the table has %q, want %q", got, want)
+func (tbl *table) expectState(want string) {
+	tbl.t.Helper()
+	if got := tbl.state(); got != want {
+		tbl.t.Errorf("the table has %q, want %q", got, want)
 	}
 }
 

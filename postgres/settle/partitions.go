@@ -46,7 +46,7 @@ func (h *hintedStatement) close(ctx context.Context) error {
 }
 
 // usesHints is false with RequireUnique, whose check must see all partitions.
-func (s Target) usesHints() bool { return s.PartitionedBy != "" && !s.RequireUnique }
+func (t Target) usesHints() bool { return t.PartitionedBy != "" && !t.RequireUnique }
 
 // partRows is the number of rows from which planning another statement costs less than searching another partition for each.
 const partRows = 256
@@ -149,11 +149,11 @@ func (s *Settler) prepareHinted(ctx context.Context, days dayRange) error {
 //
 // The bounds are literals, because a generic plan with parameters still locks and opens every partition. PostgreSQL prunes
 // by a comparison with ALL, but never uses it for an index scan, which would read the whole day for each row.
-func (s Target) inDaysSQL(days dayRange) string {
+func (t Target) inDaysSQL(days dayRange) string {
 	const layout = "2006-01-02 15:04:05-07:00" // a type without a time zone ignores the offset
-	zone := cmp.Or(s.Zone, time.UTC)
+	zone := cmp.Or(t.Zone, time.UTC)
 	from := days.first.Start(time.Now())
 	until := from.AddDate(0, 0, int(days.last-days.first)+1)
 	return fmt.Sprintf(`o.%[1]s >= all ('{"%[2]s"}') and o.%[1]s < all ('{"%[3]s"}')`,
-		postgres.Ident(s.PartitionedBy), from.In(zone).Format(layout), until.In(zone).Format(layout))
+		postgres.Ident(t.PartitionedBy), from.In(zone).Format(layout), until.In(zone).Format(layout))
 }

@@ -27,36 +27,36 @@ func january(day int) checkpoint.DayHint {
 	return checkpoint.DayOf(time.Date(2026, 1, day, 12, 0, 0, 0, time.UTC))
 }
 
-func (x *table) recreateDaily(timeType string, after checkpoint.AfterPublish) {
-	x.t.Helper()
-	x.recreate(fmt.Sprintf(dailyTable, timeType), after)
-	x.settler.PartitionedBy = "made at"
-	x.settler.ByID = true
+func (tbl *table) recreateDaily(timeType string, after checkpoint.AfterPublish) {
+	tbl.t.Helper()
+	tbl.recreate(fmt.Sprintf(dailyTable, timeType), after)
+	tbl.settler.PartitionedBy = "made at"
+	tbl.settler.ByID = true
 }
 
 // insertHinted inserts rows of one key on the last day, with that day as their hint.
-func (x *table) insertHinted(key checkpoint.KeyHash, names ...string) {
-	x.t.Helper()
-	x.insert(x.app, names...)
+func (tbl *table) insertHinted(key checkpoint.KeyHash, names ...string) {
+	tbl.t.Helper()
+	tbl.insert(tbl.app, names...)
 	for _, name := range names {
-		p := x.rows[name]
+		p := tbl.rows[name]
 		p.Key = key
 		p.Day = january(31)
-		x.rows[name] = p
+		tbl.rows[name] = p
 	}
 }
 
 // searches returns the number of scans that f makes on the settler's connection.
-func (x *table) searches(f func()) int {
-	x.t.Helper()
+func (tbl *table) searches(f func()) int {
+	tbl.t.Helper()
 	count := func() (n int) {
 		const sql = `select sum(pg_stat_get_xact_numscans(oid)) from pg_class where relnamespace = 'public'::regnamespace`
-		must(x.t, x.settler.conn.QueryRow(x.t.Context(), sql).Scan(&n))
+		must(tbl.t, tbl.settler.conn.QueryRow(tbl.t.Context(), sql).Scan(&n))
 		return n
 	}
 
-	x.exec(x.settler.conn, "begin")
-	defer x.exec(x.settler.conn, "commit")
+	tbl.exec(tbl.settler.conn, "begin")
+	defer tbl.exec(tbl.settler.conn, "commit")
 
 	before := count()
 	f()

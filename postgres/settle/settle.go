@@ -121,8 +121,8 @@ func NewSettler(conn *pgx.Conn, target Target, deadLetters *DeadLetterBuffer) *S
 }
 
 // inputSQL returns the query that expands the statement's key arrays into numbered rows.
-func (s Target) inputSQL() string {
-	id, secondary := s.inputTypes()
+func (t Target) inputSQL() string {
+	id, secondary := t.inputTypes()
 	return fmt.Sprintf("select * from unnest($1::%s[], $2::%s[]) with ordinality as w (id, event_id, n)", id, secondary)
 }
 
@@ -142,19 +142,19 @@ func (s Target) inputSQL() string {
 // wanted is the query for the input rows, ready names the subset that may be changed, and letters
 // holds the CTEs that write their dead letters, if any. If the boolean SQL parameter allOrNone is true, no
 // row is changed unless all can be. The last result column shows which rows could have been.
-func (s Target) settleSQL(wanted, ready, deadLetters, allOrNone string) string {
+func (t Target) settleSQL(wanted, ready, deadLetters, allOrNone string) string {
 	marked := "false"
-	if s.skipsMarked(deadLetters) {
-		marked = "(" + s.Open("o") + ") is not true"
+	if t.skipsMarked(deadLetters) {
+		marked = "(" + t.Open("o") + ") is not true"
 	}
 
-	untouched := "(" + s.Keys.ComparableSQL("w.id", "w.event_id") + ") not in (select " + s.Keys.ComparableSQL("id", "event_id") + " from touched)"
-	if s.Generation != "" { // after a sequence restart, two input rows can have the same id
+	untouched := "(" + t.Keys.ComparableSQL("w.id", "w.event_id") + ") not in (select " + t.Keys.ComparableSQL("id", "event_id") + " from touched)"
+	if t.Generation != "" { // after a sequence restart, two input rows can have the same id
 		untouched = "(w.id not in (select id from touched) or w.n not in (select n from locked))"
 	}
 
 	allowed := "(not " + allOrNone + "::boolean or (select count(distinct n) from available) = cardinality($1))"
-	statement := `/* walrelay:settle */` + s.changeSQL(wanted, ready, deadLetters, allowed) + `
+	statement := `/* walrelay:settle */` + t.changeSQL(wanted, ready, deadLetters, allowed) + `
 		select w.n, present.marked, case when present.marked is null then pg_current_snapshot()::text end,
 			w.n in (select n from available)
 		from wanted w left join lateral (
@@ -165,20 +165,20 @@ func (s Target) settleSQL(wanted, ready, deadLetters, allOrNone string) string {
 		where (select count(*) from touched) < cardinality($1){guard}
 		  and ` + untouched
 
-	return s.expand(searchpath.WithUserPath(statement))
+	return t.expand(searchpath.WithUserPath(statement))
 }
 
 // sameRowSQL returns the condition that table row o is input row w. If the id is indexed, IS TRUE
 // keeps the planner off the event id's index, whose random values have poor locality.
-func (s Target) sameRowSQL() string {
-	secondary := s.Keys.SecondaryKey.Operators.Equal("o."+postgres.Ident(s.Keys.SecondaryKey.Name), "w.event_id")
-	if s.ByID {
+func (t Target) sameRowSQL() string {
+	secondary := t.Keys.SecondaryKey.Operators.Equal("o."+postgres.Ident(t.Keys.SecondaryKey.Name), "w.event_id")
+	if t.ByID {
 		secondary = "(" + secondary + ") is true"
 	}
-	if s.Generation != "" {
-		secondary = s.sameOriginSQL()
+	if t.Generation != "" {
+		secondary = t.sameOriginSQL()
 	}
-	return s.Keys.ID.Operators.Equal("o."+postgres.Ident(s.Keys.ID.Name), "w.id") + " and " + secondary
+	return t.Keys.ID.Operators.Equal("o."+postgres.Ident(t.Keys.ID.Name), "w.id") + " and " + secondary
 }
 
 // Settle settles the rows and appends their outcomes to out, in order. On success the changes are

@@ -15,17 +15,17 @@ const failingGuard = ` AND (SELECT CASE to_regclass('other')::oid WHEN 1::oid TH
 var onlyID = Keys{ID: Key{Name: "seq", Type: "bigint"}, SecondaryKey: Key{Name: "seq", Type: "bigint"}}
 
 // restart empties the outbox, and replaces the settler on its connection.
-func (x *table) restart(target Target) {
-	x.t.Helper()
-	x.exec(x.app, `delete from "Outbox events"`)
-	x.rows = map[string]checkpoint.Pending{}
-	x.settler = NewSettler(x.settler.conn, target, x.deadLetters)
+func (tbl *table) restart(target Target) {
+	tbl.t.Helper()
+	tbl.exec(tbl.app, `delete from "Outbox events"`)
+	tbl.rows = map[string]checkpoint.Pending{}
+	tbl.settler = NewSettler(tbl.settler.conn, target, tbl.deadLetters)
 }
 
-func (x *table) expectError(want string, names ...string) {
-	x.t.Helper()
-	if _, err := x.settler.Settle(x.t.Context(), x.pending(names...), nil); err == nil || !strings.Contains(err.Error(), want) {
-		x.t.Errorf("got the error %v, want %q", err, want)
+func (tbl *table) expectError(want string, names ...string) {
+	tbl.t.Helper()
+	if _, err := tbl.settler.Settle(tbl.t.Context(), tbl.pending(names...), nil); err == nil || !strings.Contains(err.Error(), want) {
+		tbl.t.Errorf("got the error %v, want %q", err, want)
 	}
 }
 

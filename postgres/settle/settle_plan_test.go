@@ -78,22 +78,22 @@ func TestSettlePrefersRowIDIndex(t *testing.T) {
 }
 
 // plan returns the EXPLAIN output of the prepared settle statement.
-func (x *table) plan() string {
-	x.t.Helper()
-	id, _ := x.settler.Keys.types()
+func (tbl *table) plan() string {
+	tbl.t.Helper()
+	id, _ := tbl.settler.Keys.types()
 	var name string
 	const latest = "select name from pg_prepared_statements where statement like $1 order by prepare_time desc limit 1"
-	must(x.t, x.settler.conn.QueryRow(x.t.Context(), latest, "%/* walrelay:settle */%").Scan(&name))
+	must(tbl.t, tbl.settler.conn.QueryRow(tbl.t.Context(), latest, "%/* walrelay:settle */%").Scan(&name))
 
-	rows, err := x.settler.conn.Query(x.t.Context(), fmt.Sprintf(`explain execute "%s" (array[]::%s[], array[]::uuid[], true)`, name, id),
+	rows, err := tbl.settler.conn.Query(tbl.t.Context(), fmt.Sprintf(`explain execute "%s" (array[]::%s[], array[]::uuid[], true)`, name, id),
 		pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
-		x.t.Fatal(err)
+		tbl.t.Fatal(err)
 	}
 
 	lines, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil {
-		x.t.Fatal(err)
+		tbl.t.Fatal(err)
 	}
 	return strings.Join(lines, "\n")
 }
@@ -128,29 +128,29 @@ func TestSettleFailsIfPolicyHidesRows(t *testing.T) {
 }
 
 // setRole switches the settler's connection to a new role with only these table privileges.
-func (x *table) setRole(privileges string) {
-	x.t.Helper()
-	role := pgx.Identifier{x.db.Name + "_role"}.Sanitize()
-	x.exec(x.app, "create role "+role)
+func (tbl *table) setRole(privileges string) {
+	tbl.t.Helper()
+	role := pgx.Identifier{tbl.db.Name + "_role"}.Sanitize()
+	tbl.exec(tbl.app, "create role "+role)
 
-	x.t.Cleanup(func() { // roles outlive the database
+	tbl.t.Cleanup(func() { // roles outlive the database
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()
-		conn, err := pgx.Connect(ctx, x.db.URL())
+		conn, err := pgx.Connect(ctx, tbl.db.URL())
 		if err != nil {
-			x.t.Error(err)
+			tbl.t.Error(err)
 			return
 		}
 		defer conn.Close(ctx)
 		if _, err := conn.Exec(ctx, "drop owned by "+role); err != nil {
-			x.t.Error(err)
+			tbl.t.Error(err)
 		}
 		if _, err := conn.Exec(ctx, "drop role "+role); err != nil {
-			x.t.Error(err)
+			tbl.t.Error(err)
 		}
 	})
-	x.exec(x.app, "grant "+privileges+` on "Outbox events" to `+role)
-	x.exec(x.settler.conn, "set role "+role)
+	tbl.exec(tbl.app, "grant "+privileges+` on "Outbox events" to `+role)
+	tbl.exec(tbl.settler.conn, "set role "+role)
 }
 
 func TestVisibleInSnapshot(t *testing.T) {

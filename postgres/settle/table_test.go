@@ -55,79 +55,79 @@ func newTable(t testing.TB, server *harness.Server, ddl string, after checkpoint
 }
 
 // recreate replaces the table and the settler. That is cheaper than creating another database.
-func (x *table) recreate(ddl string, after checkpoint.AfterPublish) {
-	x.t.Helper()
-	x.db.Exec(x.t, `drop table if exists "Outbox events"; `+ddl)
-	x.rows = map[string]checkpoint.Pending{}
-	x.settler = NewSettler(x.db.Connect(x.t), TimestampTarget(testTable, testColumns, after), x.deadLetters)
+func (tbl *table) recreate(ddl string, after checkpoint.AfterPublish) {
+	tbl.t.Helper()
+	tbl.db.Exec(tbl.t, `drop table if exists "Outbox events"; `+ddl)
+	tbl.rows = map[string]checkpoint.Pending{}
+	tbl.settler = NewSettler(tbl.db.Connect(tbl.t), TimestampTarget(testTable, testColumns, after), tbl.deadLetters)
 }
 
-func (x *table) exec(conn *pgx.Conn, sql string, args ...any) {
-	x.t.Helper()
-	if _, err := conn.Exec(x.t.Context(), sql, args...); err != nil {
-		x.t.Fatalf("%s: %v", sql, err)
+func (tbl *table) exec(conn *pgx.Conn, sql string, args ...any) {
+	tbl.t.Helper()
+	if _, err := conn.Exec(tbl.t.Context(), sql, args...); err != nil {
+		tbl.t.Fatalf("%s: %v", sql, err)
 	}
 }
 
 // insert inserts one row per name, in the connection's current transaction if it has one.
-func (x *table) insert(conn *pgx.Conn, names ...string) {
-	x.t.Helper()
+func (tbl *table) insert(conn *pgx.Conn, names ...string) {
+	tbl.t.Helper()
 	for _, name := range names {
-		p := checkpoint.Pending{Token: uint64(len(x.rows) + 1)}
+		p := checkpoint.Pending{Token: uint64(len(tbl.rows) + 1)}
 		var event [16]byte
 		var xid int64
-		err := conn.QueryRow(x.t.Context(), `insert into "Outbox events" (aggregate_id, payload) values ($1, '{}')
+		err := conn.QueryRow(tbl.t.Context(), `insert into "Outbox events" (aggregate_id, payload) values ($1, '{}')
 			returning seq, uid, pg_current_xact_id()::text::bigint`, name).Scan(&p.Row.RowID, &event, &xid)
 		if err != nil {
-			x.t.Fatal(err)
+			tbl.t.Fatal(err)
 		}
 
 		p.Row.EventID = event
 		p.XID = uint32(xid)
-		x.rows[name] = p
+		tbl.rows[name] = p
 	}
 }
 
-func (x *table) pending(names ...string) (pending []checkpoint.Pending) {
+func (tbl *table) pending(names ...string) (pending []checkpoint.Pending) {
 	for _, name := range names {
-		pending = append(pending, x.rows[name])
+		pending = append(pending, tbl.rows[name])
 	}
 	return pending
 }
 
 // settle settles the named rows and returns their outcomes.
-func (x *table) settle(names ...string) []Outcome {
-	x.t.Helper()
-	ctx, cancel := context.WithTimeout(x.t.Context(), 10*time.Second)
+func (tbl *table) settle(names ...string) []Outcome {
+	tbl.t.Helper()
+	ctx, cancel := context.WithTimeout(tbl.t.Context(), 10*time.Second)
 	defer cancel()
-	out, err := x.settler.Settle(ctx, x.pending(names...), nil)
+	out, err := tbl.settler.Settle(ctx, tbl.pending(names...), nil)
 	if err != nil {
-		x.t.Fatal(err)
+		tbl.t.Fatal(err)
 	}
 	return out
 }
 
-func (x *table) expect(names []string, want ...Outcome) {
-	x.t.Helper()
-	if got := x.settle(names...); !slices.Equal(got, want) {
-		x.t.Errorf("rows %v are %v, want %v", names, got, want)
+func (tbl *table) expect(names []string, want ...Outcome) {
+	tbl.t.Helper()
+	if got := tbl.settle(names...); !slices.Equal(got, want) {
+		tbl.t.Errorf("rows %v are %v, want %v", names, got, want)
 	}
 }
 
 // state returns the sorted names of the table's rows, with "+" after those that are marked.
-func (x *table) state() string {
-	x.t.Helper()
-	return x.db.Text(x.t, `select coalesce(string_agg(aggregate_id || case when "sent at" is null then '' else '+' end, ' '
+func (tbl *table) state() string {
+	tbl.t.Helper()
+	return tbl.db.Text(tbl.t, `select coalesce(string_agg(aggregate_id || case when "sent at" is null then '' else '+' end, ' '
 		order by aggregate_id), '') from "Outbox events"`)
 }
 
 // holdLocks runs the statement in another transaction, which keeps its locks until release.
-func (x *table) holdLocks(sql string) (release func()) {
-	x.t.Helper()
-	conn := x.db.Connect(x.t)
-	x.exec(conn, "begin")
-	x.exec(conn, sql)
-	return func() { x.exec(conn, "commit") }
+func (tbl *table) holdLocks(sql string) (release func()) {
+	tbl.t.Helper()
+	conn := tbl.db.Connect(tbl.t)
+	tbl.exec(conn, "begin")
+	tbl.exec(conn, sql)
+	return func() { tbl.exec(conn, "commit") }
 }
 
 func names(n int) (names []string) {

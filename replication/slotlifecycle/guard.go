@@ -36,18 +36,18 @@ type guardInputs struct {
 }
 
 // whyNotPoll returns why polling cannot replace an intact slot, or "".
-func (f guardInputs) whyNotPoll() string {
+func (in guardInputs) whyNotPoll() string {
 	switch {
-	case f.walOnly:
+	case in.walOnly:
 		return "the application deletes rows before they are published"
-	case f.standbys:
+	case in.standbys:
 		return "events must wait for the standbys of synchronized_standby_slots"
 	}
 	return ""
 }
 
 // lagging reports whether the slot retains too much WAL because the relay has not caught up.
-func (f guardInputs) lagging() bool { return f.overLimit && !f.caughtUp }
+func (in guardInputs) lagging() bool { return in.overLimit && !in.caughtUp }
 
 // guardDecision is the guard's decision. The zero value keeps the slot. Several parts can apply at once: a
 // lost slot can be both dropped and recreated. A session never drops its own slot, so it acts on

@@ -215,9 +215,9 @@ type strict struct {
 	topic string
 }
 
-func (k strict) Publish(ev *outbox.Event, token uint64, to delivery.Acker) error {
-	if string(ev.Topic) != k.topic {
-		return k.kafka.Publish(ev, token, to)
+func (s strict) Publish(ev *outbox.Event, token uint64, to delivery.Acker) error {
+	if string(ev.Topic) != s.topic {
+		return s.kafka.Publish(ev, token, to)
 	}
 	time.AfterFunc(10*time.Millisecond, func() { to.Acked(token, errors.New("rejected")) })
 	return nil

@@ -146,49 +146,49 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 const relayHost = "10.0.0.9"
 
 // run restarts the session after each failure, once no event is in flight.
-func (l *sourceRig) run(stopCtx context.Context) {
+func (r *sourceRig) run(stopCtx context.Context) {
 	for stopCtx.Err() == nil {
-		o, err := l.source.Open(stopCtx)
+		o, err := r.source.Open(stopCtx)
 		if err == nil {
 			err = o.Stream(stopCtx, context.Background())
 			o.Close()
 		}
 		if err != nil && stopCtx.Err() == nil {
-			l.mu.Lock()
-			l.ends = append(l.ends, err)
-			l.mu.Unlock()
+			r.mu.Lock()
+			r.ends = append(r.ends, err)
+			r.mu.Unlock()
 		}
 
 		for busy := true; busy; {
 			time.Sleep(100 * time.Millisecond)
-			l.kafka.mu.Lock()
-			busy = l.kafka.out > 0
-			l.kafka.mu.Unlock()
+			r.kafka.mu.Lock()
+			busy = r.kafka.out > 0
+			r.kafka.mu.Unlock()
 		}
 	}
-	l.stopped = true
+	r.stopped = true
 }
 
 // ended returns the errors that have ended sessions so far.
-func (l *sourceRig) ended() []error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.ends)
+func (r *sourceRig) ended() []error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.ends)
 }
 
 // end stops the source and the server, and reports any violations.
-func (l *sourceRig) end(t *testing.T) {
+func (r *sourceRig) end(t *testing.T) {
 	t.Helper()
-	l.stop()
+	r.stop()
 	synctest.Wait()
 	time.Sleep(10 * time.Second)
-	l.srv.Close()
-	l.group.Wait()
+	r.srv.Close()
+	r.group.Wait()
 
-	for _, v := range l.srv.Checker().Violations() {
+	for _, v := range r.srv.Checker().Violations() {
 		t.Error(v)
 	}
-	for _, sql := range l.srv.Unhandled() {
+	for _, sql := range r.srv.Unhandled() {
 		t.Errorf("no handler: %s", sql)
 	}
 }

@@ -110,8 +110,8 @@ var declared []allowance
 
 func declare(name, reason string) allowances { return Exception("").declare(name, reason) }
 
-func (x Exception) declare(name, reason string) allowances {
-	declared = append(declared, allowance{name: name, reason: reason, exception: x})
+func (e Exception) declare(name, reason string) allowances {
+	declared = append(declared, allowance{name: name, reason: reason, exception: e})
 	return 1 << (len(declared) - 1)
 }
 

@@ -44,29 +44,29 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-func (c refusal) test(t *testing.T, server *harness.Server) {
+func (r refusal) test(t *testing.T, server *harness.Server) {
 	f := newFixture(t, server, harness.Kafka(t))
 	role := f.Slot + "_role"
 	names := strings.NewReplacer("{slot}", f.Slot, "{db}", f.DB.Name, "{role}", role, "{url}", f.DB.URL(), "{gone}", server.URL(f.DB.Name+"_gone"))
 	f.DB.Exec(t, insertRow)
-	if c.role != "" {
-		f.DB.Exec(t, "CREATE ROLE "+role+" LOGIN "+c.role)
+	if r.role != "" {
+		f.DB.Exec(t, "CREATE ROLE "+role+" LOGIN "+r.role)
 		t.Cleanup(func() { f.DB.DropRole(t, role) })
 		f.Setenv("DATABASE_URL", roleURL(t, f.DB, role))
 	}
 
-	for _, sql := range c.sql {
+	for _, sql := range r.sql {
 		f.DB.Exec(t, names.Replace(sql))
 	}
 
-	for name, value := range c.env {
+	for name, value := range r.env {
 		f.Setenv(name, names.Replace(value))
 	}
 	message := launch(t, f.Environ()).message(t, 1)
-	for _, piece := range c.want {
+	for _, piece := range r.want {
 		fixture.Contains(t, message, names.Replace(piece))
 	}
-	remains(t, f, cmp.Or(c.rows, unmarked), 1, cmp.Or(c.left, "none"))
+	remains(t, f, cmp.Or(r.rows, unmarked), 1, cmp.Or(r.left, "none"))
 }
 
 // roleURL returns the database URL for a role, with a password.

@@ -44,10 +44,10 @@ func newDeployment(t *testing.T, kafka *harness.Cluster, opts ...harness.Option)
 }
 
 // environ returns the relay's environment, overridden by more.
-func (c *deployment) environ(more map[string]string) []string {
-	all := maps.Clone(c.env)
+func (d *deployment) environ(more map[string]string) []string {
+	all := maps.Clone(d.env)
 	maps.Copy(all, more)
-	environ := []string{"PATH=" + c.path + ":" + os.Getenv("PATH")}
+	environ := []string{"PATH=" + d.path + ":" + os.Getenv("PATH")}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		environ = append(environ, name+"="+all[name])
 	}
@@ -55,10 +55,10 @@ func (c *deployment) environ(more map[string]string) []string {
 }
 
 // shell runs a command line and returns its standard output.
-func (c *deployment) shell(t *testing.T, more map[string]string, line string) string {
+func (d *deployment) shell(t *testing.T, more map[string]string, line string) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", line)
-	cmd.Env = c.environ(more)
+	cmd.Env = d.environ(more)
 	var errs strings.Builder
 	cmd.Stderr = &errs
 	out, err := cmd.Output()
@@ -75,12 +75,12 @@ type finding struct {
 }
 
 // runDoctor runs doctor and checks that its exit code matches its findings.
-func (c *deployment) runDoctor(t *testing.T, more map[string]string) (bad []finding, out string) {
+func (d *deployment) runDoctor(t *testing.T, more map[string]string) (bad []finding, out string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "walrelay", "doctor")
-	cmd.Path = filepath.Join(c.path, "walrelay")
+	cmd.Path = filepath.Join(d.path, "walrelay")
 	cmd.Err = nil
-	cmd.Env = c.environ(more)
+	cmd.Env = d.environ(more)
 	text, err := cmd.CombinedOutput()
 	out = string(text)
 	failed := false
@@ -110,7 +110,7 @@ func (c *deployment) runDoctor(t *testing.T, more map[string]string) (bad []find
 var step = regexp.MustCompile(`^(psql>|\$|set|do|then) +(.*)$`)
 
 // applyFix executes the steps of a finding and returns the resulting environment overrides.
-func (c *deployment) applyFix(t *testing.T, f finding, more map[string]string) map[string]string {
+func (d *deployment) applyFix(t *testing.T, f finding, more map[string]string) map[string]string {
 	t.Helper()
 	more = maps.Clone(more)
 	executed := 0
@@ -126,20 +126,20 @@ func (c *deployment) applyFix(t *testing.T, f finding, more map[string]string) m
 
 		switch {
 		case parts[1] == "psql>":
-			c.db.Exec(t, parts[2])
+			d.db.Exec(t, parts[2])
 			executed++
 		case parts[1] == "$":
 			if strings.HasPrefix(parts[2], "walrelay slot") {
 				parts[2] += " --yes" // skip the confirmation prompt
 			}
-			c.shell(t, more, parts[2])
+			d.shell(t, more, parts[2])
 			executed++
 		case parts[1] == "set":
 			name, value, _ := strings.Cut(parts[2], "=")
 			more[name] = value
 			executed++
 		case parts[2] == "restart PostgreSQL":
-			c.restart(t)
+			d.restart(t)
 		}
 	}
 	if executed == 0 {
@@ -148,9 +148,9 @@ func (c *deployment) applyFix(t *testing.T, f finding, more map[string]string) m
 	return more
 }
 
-func (c *deployment) restart(t *testing.T) {
+func (d *deployment) restart(t *testing.T) {
 	t.Helper()
-	if err := c.server.Control().Restart(t.Context(), localdev.Fast); err != nil {
+	if err := d.server.Control().Restart(t.Context(), localdev.Fast); err != nil {
 		t.Fatal(err)
 	}
 }

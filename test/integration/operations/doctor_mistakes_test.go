@@ -105,9 +105,9 @@ var mistakes = []mistake{
 }
 
 // configure changes a setting of the deployment's topic, which an earlier subtest created.
-func (c *deployment) configure(t *testing.T, name, value string) {
+func (d *deployment) configure(t *testing.T, name, value string) {
 	t.Helper()
-	if err := alter(t.Context(), kadm.NewClient(c.kafka.Client(t)), c.env["ROUTER_SERVICE"]+".order.created", name, value); err != nil {
+	if err := alter(t.Context(), kadm.NewClient(d.kafka.Client(t)), d.env["ROUTER_SERVICE"]+".order.created", name, value); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -124,18 +124,18 @@ func TestDoctorFindsEachMistake(t *testing.T) {
 }
 
 // atProvider imitates Amazon RDS, which allows neither ALTER SYSTEM nor the REPLICATION attribute.
-func (c *deployment) atProvider(t *testing.T) {
+func (d *deployment) atProvider(t *testing.T) {
 	for _, statement := range []string{
 		"CREATE ROLE rds_superuser", "CREATE ROLE rds_replication", "ALTER ROLE walrelay NOREPLICATION",
 		"ALTER SYSTEM SET wal_level = 'replica'", "ALTER SYSTEM SET max_slot_wal_keep_size = -1",
 	} {
-		c.db.Exec(t, statement)
+		d.db.Exec(t, statement)
 	}
 
-	c.restart(t)
-	bad, out := c.runDoctor(t, nil)
+	d.restart(t)
+	bad, out := d.runDoctor(t, nil)
 	fixes := []string{`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 12288 in the parameter group"}
-	if c.server.Major < 19 { // later versions stream with wal_level=replica
+	if d.server.Major < 19 { // later versions stream with wal_level=replica
 		fixes = append(fixes, "do    set rds.logical_replication = 1 in the parameter group")
 	}
 	if len(bad) != len(fixes) || strings.Contains(out, "ALTER") {
@@ -151,31 +151,31 @@ func (c *deployment) atProvider(t *testing.T) {
 	// Only Amazon's build of PostgreSQL lets the members of that role replicate, so the finding remains here.
 	for _, f := range bad {
 		if strings.HasPrefix(f.line, "fail  replication") {
-			c.applyFix(t, f, nil)
+			d.applyFix(t, f, nil)
 		}
 	}
-	if c.db.Text(t, "SELECT pg_has_role('walrelay', 'rds_replication', 'USAGE')::text") != "true" {
+	if d.db.Text(t, "SELECT pg_has_role('walrelay', 'rds_replication', 'USAGE')::text") != "true" {
 		t.Error("the GRANT has not made the relay's role a member of rds_replication")
 	}
 }
 
 // testMistake applies a mistake, requires it to be the only finding, and applies the printed fix.
-func (c *deployment) testMistake(t *testing.T, m mistake) {
-	if c.server.Major < m.from || m.until != 0 && c.server.Major > m.until {
-		t.Skipf("not on PostgreSQL %d", c.server.Major)
+func (d *deployment) testMistake(t *testing.T, m mistake) {
+	if d.server.Major < m.from || m.until != 0 && d.server.Major > m.until {
+		t.Skipf("not on PostgreSQL %d", d.server.Major)
 	}
 
 	for _, statement := range m.sql {
-		c.db.Exec(t, statement)
+		d.db.Exec(t, statement)
 	}
 	if m.restart {
-		c.restart(t)
+		d.restart(t)
 	}
 	if m.do != nil {
-		m.do(t, c)
+		m.do(t, d)
 	}
 
-	bad, out := c.runDoctor(t, m.env)
+	bad, out := d.runDoctor(t, m.env)
 	if len(bad) != 1 || !strings.HasPrefix(bad[0].line, m.want) || !strings.Contains(bad[0].line, m.contains) {
 		t.Errorf("want one line, %q with %q:\n%s", m.want, m.contains, out)
 	}
@@ -185,12 +185,12 @@ func (c *deployment) testMistake(t *testing.T, m mistake) {
 
 	more := m.env
 	for _, f := range bad {
-		more = c.applyFix(t, f, more)
+		more = d.applyFix(t, f, more)
 	}
-	if bad, out := c.runDoctor(t, more); len(bad) > 0 || m.todo != "" && strings.Contains(out, "\ntodo  "+m.todo) {
+	if bad, out := d.runDoctor(t, more); len(bad) > 0 || m.todo != "" && strings.Contains(out, "\ntodo  "+m.todo) {
 		t.Errorf("problems remain after applying the fixes:\n%s", out)
 	}
 	if m.cleanup != "" {
-		c.db.Exec(t, m.cleanup)
+		d.db.Exec(t, m.cleanup)
 	}
 }
