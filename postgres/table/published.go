@@ -57,5 +57,6 @@ func (o *Outbox) MarkedSQL(info Info) string {
 	}
 
 	m := info.Model
-	return fmt.Sprintf("(%s) IS NOT TRUE AND %s AND %s", m.PendingSQL("l"), cmp.Or(m.PublishedStateSQL("l"), marked), m.OwnSQL("l"))
+	return fmt.Sprintf("(%s) IS NOT TRUE AND %s AND %s AND %s",
+		m.PendingSQL("l"), cmp.Or(m.PublishedStateSQL("l"), marked), m.OwnSQL("l"), cmp.Or(info.Definition.PublicationFilter, "true"))
 }

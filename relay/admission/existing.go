@@ -379,6 +379,7 @@ func countSentElsewhere(ctx context.Context, conn *pgx.Conn, o *table.Outbox, in
 const overtakenMargin = "interval '1 hour'"
 
 // overtakenSQL returns the SQL condition that the key of row l has a published row that was created over an hour later.
+// Row l must be over an hour old, because a writer that uses local time can date a published row in the future.
 // It returns "" if the table has no key or no created_at.
 func overtakenSQL(o *table.Outbox, info table.Info) string {
 	key := entitySQL(o, info)
@@ -390,7 +391,8 @@ func overtakenSQL(o *table.Outbox, info table.Info) string {
 	created := table.EventTimeSQL("l." + postgres.Ident(o.Columns.CreatedAt))
 	newest := fmt.Sprintf("SELECT %[1]s, max(%[2]s) FROM %[3]s l WHERE %[4]s AND (%[1]s IN (SELECT %[1]s FROM %[3]s l WHERE %[5]s)) IS TRUE GROUP BY 1",
 		key, created, o.Table.SQL(), o.MarkedSQL(info), info.Model.PendingSQL("l"))
-	return fmt.Sprintf("EXISTS (SELECT FROM (%s) newest (key, at) WHERE newest.key = %s AND newest.at > %s + %s)", newest, key, created, overtakenMargin)
+	return fmt.Sprintf("%[3]s < now() - %[4]s AND EXISTS (SELECT FROM (%[1]s) newest (key, at) WHERE newest.key = %[2]s AND newest.at > %[3]s + %[4]s)",
+		newest, key, created, overtakenMargin)
 }
 
 // entitySQL returns an expression for the record key of row l, or "" if the table has none. It is NULL for a row without

@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -42,8 +41,7 @@ func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Inf
 	search := func(list string) string {
 		return fmt.Sprintf("SELECT * FROM (%s) l WHERE marked LIMIT %d", o.Outbox.RecentRowsSQL(info, list, historyDepth, historyPages), historyRows)
 	}
-	marked := o.Outbox.MarkedSQL(info) + " AND " + cmp.Or(info.Definition.PublicationFilter, "true")
-	err := sampleRows(ctx, conn, o.Outbox, info, marked, search, func(ev *outbox.Event, _ bool) {
+	err := sampleRows(ctx, conn, o.Outbox, info, o.Outbox.MarkedSQL(info), search, func(ev *outbox.Event, _ bool) {
 		if ev != nil && ev.Topic == nil {
 			topics = p.addTopic(topics, p.Routes.Known(ev))
 		}

@@ -420,7 +420,7 @@ func TestPrintedStatementMarksOnlyTheCountedRows(t *testing.T) {
 	to := newTakeover(t, sink.Murmur2, "")
 	to.publishOnlyOrders()
 	to.insert(1, "now() - interval '30 days'", "NULL")
-	to.insert(2, "now()", "now()")
+	to.insert(2, "now() + interval '9 hours'", "now()") // from a writer that uses local time
 	to.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, created_at, published_at)
 		SELECT 'Mail', aggregate_id, event_type, '3', created_at, published_at FROM outbox`)
 	to.write(4)
