@@ -363,6 +363,7 @@ type Record struct {
 	OtherSystem bool      `json:"other_system"` // they were stored in another cluster
 	Now         time.Time `json:"now"`          // on the server, if settings are stored
 	Converted   bool      `json:"-"`            // the last leader was of an earlier release
+	Malformed   bool      `json:"-"`            // they are invalid JSON
 }
 
 // owners is stored with the Settings. A release leaves the fields that it does not know in place, and replaces only the name of

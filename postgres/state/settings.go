@@ -50,8 +50,9 @@ func (t Table) QueueRecord(ctx context.Context, b *postgres.Batch, info table.In
 	read := t.queueRecord(ctx, b, info)
 	return func() (Record, error) {
 		r, err := read()
-		if postgres.IsUnreadable(err) || postgres.HasCode(err, pgerrcode.InvalidTextRepresentation) {
-			return Record{}, nil
+		malformed := postgres.HasCode(err, pgerrcode.InvalidTextRepresentation)
+		if malformed || postgres.IsUnreadable(err) {
+			return Record{Malformed: malformed}, nil
 		}
 		return r, err
 	}

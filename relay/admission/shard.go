@@ -84,6 +84,9 @@ func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.In
 		}
 
 		g.unstored = stored.IsZero()
+		if g.unstored && g.settings.admitted.Malformed { // every later write preserves part of the entry, and would fail
+			return a, state.For(g.Outbox).WriteSettings(ctx, b.Conn, info, stored)
+		}
 		if g.unstored {
 			return a, nil
 		}

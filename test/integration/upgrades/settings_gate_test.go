@@ -14,6 +14,7 @@ import (
 	"walrelay/sink"
 	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
+	"walrelay/test/staterow"
 )
 
 const (
@@ -205,6 +206,19 @@ func TestCloneWithAnUnmatchedAggregateType(t *testing.T) {
 	in.set("ROUTER_TOPIC_ALLOW=staging-*")
 	in.start()
 	in.await("1", "SELECT count(*) FROM outbox_dead_letter")
+}
+
+func TestLeaderReplacesMalformedSettings(t *testing.T) {
+	t.Parallel()
+	in := install(t, "")
+	in.publishOne()
+
+	for _, mode := range []string{"auto", "polling"} {
+		in.DB.Exec(t, "UPDATE walrelay_state SET snapshot = 'edited' WHERE shard = "+staterow.Settings)
+		in.set("RELAY_MODE=" + mode)
+		in.publishOne()
+		in.await("mark", "SELECT snapshot::json ->> 'after_publish' FROM walrelay_state WHERE shard = "+staterow.Settings)
+	}
 }
 
 func TestAcceptWithoutAccessToTheLocks(t *testing.T) {
