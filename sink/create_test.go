@@ -2,6 +2,7 @@ package sink
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -43,7 +44,14 @@ func TestManyNewTopics(t *testing.T) {
 // If a managed service rejects segment.bytes, the checkpoint topic is created without it.
 func TestCheckpointTopicOnManagedService(t *testing.T) {
 	k := startFake(t)
-	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.PolicyViolation, Count: 1})
+	k.fake.ControlKey(int16(kmsg.CreateTopics), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		k.fake.KeepControl()
+		topic := r.(*kmsg.CreateTopicsRequest).Topics[0]
+		resp := r.ResponseKind().(*kmsg.CreateTopicsResponse)
+		resp.Topics = []kmsg.CreateTopicsResponseTopic{{Topic: topic.Topic, ErrorCode: kerr.PolicyViolation.Code}}
+		return resp, nil, slices.ContainsFunc(topic.Configs, func(c kmsg.CreateTopicsRequestTopicConfig) bool { return c.Name == "segment.bytes" })
+	})
+
 	p := start(t, k, nil)
 	p.mustQueue(0, CheckpointTopic, "k", "v")
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
