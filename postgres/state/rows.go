@@ -12,6 +12,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
+	"walrelay/postgres/state/shardrow"
 	"walrelay/postgres/table"
 )
 
@@ -25,12 +26,12 @@ const (
 	// Progress. Each row with a lower value records a cluster from which the database has moved.
 	progressRow rowKind = -1
 
-	recordRow      rowKind = 65536             // SlotRecord, in recordFormat
-	gapRow         rowKind = 65537             // Gap, as JSON
-	publicationRow rowKind = 65538             // PublicationRecord, as JSON
-	shardingRow    rowKind = table.ShardingRow // Sharding, as JSON
-	settingsRow    rowKind = 65793             // Settings and LastLeader, as one JSON object
-	messagesRow    rowKind = 65794             // Messages, as JSON; outbox_emit reads it too
+	recordRow      rowKind = 65536         // SlotRecord, in recordFormat
+	gapRow         rowKind = 65537         // Gap, as JSON
+	publicationRow rowKind = 65538         // PublicationRecord, as JSON
+	shardingRow    rowKind = shardrow.Kind // Sharding, as JSON
+	settingsRow    rowKind = 65793         // Settings and LastLeader, as one JSON object
+	messagesRow    rowKind = 65794         // Messages, as JSON; outbox_emit reads it too
 
 	ignoredRow rowKind = 66048 // Ignored, as JSON
 	trialRow   rowKind = 66304 // Trial: any text while it is open

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/postgres"
 	"walrelay/postgres/shard"
+	"walrelay/postgres/state/shardrow"
 	"walrelay/postgres/table"
 )
 
@@ -54,7 +55,7 @@ func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, info table.Info
 
 // QueueSharding is ReadSharding in a batch.
 func (t Table) QueueSharding(ctx context.Context, b *postgres.Batch, info table.Info) func() (Sharding, error) {
-	rows := b.Query(ctx, table.ShardingSQL(t.SQLName()), t.outbox.Table.Name, info.TableOID)
+	rows := b.Query(ctx, shardrow.SQL(t.SQLName()), t.outbox.Table.Name, info.TableOID)
 	return func() (sharding Sharding, err error) {
 		err = rows.Scan(&sharding)
 		switch {

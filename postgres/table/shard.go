@@ -13,6 +13,7 @@ import (
 
 	"walrelay/decoder"
 	"walrelay/postgres"
+	"walrelay/postgres/state/shardrow"
 )
 
 // ShardKeySQL returns the record key of a row as an SQL expression of type text. It is valid in a
@@ -126,21 +127,11 @@ func (o *Outbox) restrictToShard(ctx context.Context, conn *pgx.Conn, info *Info
 	return nil
 }
 
-// ShardingRow is the kind of row in walrelay_state that holds a state.Sharding. The pending rows of a shard depend on its key.
-const ShardingRow = 65792
-
-// ShardingSQL returns the query for that record. It takes the name of the outbox, and its OID, which matches a renamed table.
-func ShardingSQL(stateTable string) string {
-	return fmt.Sprintf(`/* walrelay:shards */ SELECT s.snapshot::json FROM %s s, pg_control_system() c
-		WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier) ORDER BY s.outbox <> $1 LIMIT 1`,
-		stateTable, ShardingRow)
-}
-
 // readShardKey returns the expression by which the table was split, or "" if none is stored or readable.
 func (o *Outbox) readShardKey(ctx context.Context, conn *pgx.Conn, info Info) (string, error) {
 	var sharding struct{ Key string }
 	stateTable := pgx.Identifier{o.Table.Schema, StateTableName}.Sanitize()
-	err := postgres.NewBatch(conn).Query(ctx, ShardingSQL(stateTable), o.Table.Name, info.TableOID).Scan(&sharding)
+	err := postgres.NewBatch(conn).Query(ctx, shardrow.SQL(stateTable), o.Table.Name, info.TableOID).Scan(&sharding)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) && !postgres.IsUnreadable(err) {
 		return "", fmt.Errorf("read the shard count from %s: %w", stateTable, err)
 	}
