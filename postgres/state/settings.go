@@ -127,12 +127,12 @@ func (t Table) writeSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 		return err
 	}
 
-	// Literals save the round trip that prepares a statement.
+	// Literals save the round trip that prepares a statement. Unlike a cast from jsonb, concat cannot call a function of the application.
 	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:settings-write */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
 SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()%[6]s
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
-		t.SQLName(), postgres.Literal(t.Name()), settingsRow, info.TableOID, postgres.Literal(string(text))+suffix, where))
+		t.SQLName(), postgres.Literal(t.Name()), settingsRow, info.TableOID, "concat("+postgres.Literal(string(text))+suffix+")", where))
 	if err != nil {
 		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
 	}
@@ -153,9 +153,9 @@ func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 	}
 
 	name := postgres.Literal(t.Name())
-	amended := fmt.Sprintf(`(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' - 'guard' - 'changes' || %s::jsonb
+	amended := fmt.Sprintf(`concat(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' - 'guard' - 'changes' || %s::jsonb
   || jsonb_build_object('routing_of', s.snapshot::jsonb -> 'poller', 'origin_of', s.snapshot::jsonb -> 'poller', 'current_of', s.snapshot::jsonb -> 'poller',
-       'leader', CASE WHEN s.snapshot::jsonb -> 'origin_of' = s.snapshot::jsonb -> 'poller' THEN s.snapshot::jsonb -> 'leader' END))::text`,
+       'leader', CASE WHEN s.snapshot::jsonb -> 'origin_of' = s.snapshot::jsonb -> 'poller' THEN s.snapshot::jsonb -> 'leader' END))`,
 		postgres.Literal(string(text)))
 	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot)
@@ -172,7 +172,7 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 // ReplaceCluster stores a cluster id if the stored one is still before, so conn need not hold the advisory lock.
 func (t Table) ReplaceCluster(ctx context.Context, conn *pgx.Conn, before, now string) (stored bool, err error) {
 	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:routing-write */
-UPDATE %s SET snapshot = jsonb_set(snapshot::jsonb, '{routing,cluster}', to_jsonb(%s::text))::text
+UPDATE %s SET snapshot = concat(jsonb_set(snapshot::jsonb, '{routing,cluster}', to_jsonb(%s::text)))
 WHERE outbox = %s AND shard = %d AND coalesce(snapshot::jsonb #>> '{routing,cluster}', '') = %s%s`,
 		t.SQLName(), postgres.Literal(now), postgres.Literal(t.Name()), settingsRow, postgres.Literal(before), t.outbox.GuardSQL("AND")))
 	if err != nil {
@@ -224,7 +224,7 @@ func (t Table) ReplaceLastLeader(ctx context.Context, conn *pgx.Conn, tableOID u
 
 	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:poller-write */
 INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot) SELECT %s, %d, %d, system_identifier, %s FROM pg_control_system()%s
-ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = (coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb)::text, updated_at = now()`,
+ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = concat(coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb), updated_at = now()`,
 		t.SQLName(), postgres.Literal(t.Name()), settingsRow, tableOID, postgres.Literal(string(text)), t.outbox.GuardSQL("WHERE")))
 	if err != nil {
 		return fmt.Errorf("write the poller to %s: %w", t.SQLName(), err)

@@ -17,7 +17,7 @@ import (
 const settingsRow = -4
 
 // settingsLiterals finds the outbox's name and the settings in the statement that stores them.
-var settingsLiterals = regexp.MustCompile(`SELECT E?'([^']*)', \d+, \d+, system_identifier, E?'([^']*)'`)
+var settingsLiterals = regexp.MustCompile(`SELECT E?'([^']*)', \d+, \d+, system_identifier, (?:concat\()?E?'([^']*)'`)
 
 // handleSettings registers the statements with which a relay changes from keep to mark.
 func (s *Server) handleSettings() {
