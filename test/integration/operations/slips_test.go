@@ -36,7 +36,7 @@ func TestCommandsNameALostVariable(t *testing.T) {
 	const difference = "ROUTER_TOPIC is {service}.{aggregate}.{event} instead of {service}.{aggregate}"
 	first, rest, _ := strings.Cut(f.Walrelay(t, 1, "audit"), "\n")
 	fixture.Contains(t, first, difference, "before any replay")
-	fixture.Contains(t, rest, "before you republish\n  this command "+otherSettings)
+	fixture.Contains(t, rest, "2  UNVERIFIED", "0  missing")
 	fixture.Contains(t, replay(t, f, 0, "--all"), difference, "2 events published again")
 	fixture.Contains(t, f.Walrelay(t, 1, "slot", "recover"), difference)
 

@@ -27,8 +27,11 @@ type auditOutput struct{ json, strict bool }
 
 var errAuditInterrupted = errors.New("audit interrupted: there is no result")
 
-func (o auditOutput) passes(r *Report) bool {
-	return !r.Failed() && (!o.strict || r.Unverified == 0)
+// passes takes the warning that the command has other settings than the last relay, or "". If it then finds nothing, the
+// settings are wrong, and a scheduled audit must not pass.
+func (o auditOutput) passes(r *Report, warning string) bool {
+	misconfigured := warning != "" && r.rerouted > 0 && r.Found == 0
+	return !r.Failed() && !misconfigured && (!o.strict || r.Unverified == 0)
 }
 
 func Command() *cobra.Command {
@@ -55,7 +58,8 @@ per event in TMPDIR, or several passes if TMPDIR is not writable.
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
 finish. Events that retention or compaction may have removed, that an earlier publisher has sent
 without their id, or that were published with other topics or another format are unverified, and fail
-the audit only with --strict. Duplicates and ordering do not affect the exit code.
+the audit only with --strict, or if it finds no event and has other settings than the relay.
+Duplicates and ordering do not affect the exit code.
 
 The audit needs about 80 MiB of memory, and the settings that the events were published with. Without
 DescribeConfigs, it cannot tell a lost record from an expired one. Without TMPDIR, it can fail above
@@ -172,7 +176,7 @@ func runAudit(cmd *cobra.Command, o Options, eventID string, output auditOutput)
 		printAudit(cmd.OutOrStdout(), report, cli.Program(cmd.Context()))
 	}
 
-	return errors.Join(err, cli.ExitStatus(output.passes(report)))
+	return errors.Join(err, cli.ExitStatus(output.passes(report, warning)))
 }
 
 // auditEvent answers walrelay audit --event-id.

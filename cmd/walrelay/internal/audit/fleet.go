@@ -38,7 +38,8 @@ func auditFleet(cmd *cobra.Command, o Options, output auditOutput) error {
 			return err
 		}
 
-		if _, err := warnOfAuditSettings(ctx, line, o, all.Tables[0].Config); err != nil { // the tables share their settings
+		warning, err := warnOfAuditSettings(ctx, line, o, all.Tables[0].Config) // the tables share their settings
+		if err != nil {
 			return err
 		}
 
@@ -50,7 +51,7 @@ func auditFleet(cmd *cobra.Command, o Options, output auditOutput) error {
 			own.Line = progress.NewLine(io.Discard, false)
 			return Run(ctx, own)
 		}, func(p config.Pipeline, r *Report) {
-			passed = passed && output.passes(r)
+			passed = passed && output.passes(r, warning)
 			summary.add(p.Name, r)
 			if output.json && err == nil {
 				line.Clear()
