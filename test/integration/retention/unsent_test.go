@@ -46,7 +46,8 @@ func TestRetentionKeepsIgnoredRowsUntilTheyAreReleased(t *testing.T) {
 			insert("ignored", 150, "at", "at + interval '20 microseconds'")
 			insert("epoch", 1, "now()", "'epoch'")
 			insert("zero", 1, "now()", "'0001-01-01'")
-			insert("sent", 150, "at - interval '2 days'", "at + interval '5 milliseconds'") // between the ignored rows
+			insert("sent", 150, "at - interval '48 hours'", "NULL")
+			f.DB.Exec(t, "UPDATE outbox SET published_at = created_at + interval '48 hours 5 milliseconds' WHERE aggregate_id = 'sent'") // between the ignored rows
 			round("epoch 1, ignored 150, zero 1", 1)
 			f.DB.Exec(t, "UPDATE outbox SET event_type = 'changed'")
 			round("epoch 1, ignored 150, zero 1", 1)
