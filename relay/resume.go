@@ -25,7 +25,7 @@ type resumeCheck struct {
 	due    time.Time
 	passed bool // nothing is refused, and the first start is over
 
-	trialRenewed time.Time
+	trialRenewed atomic.Int64 // Unix seconds; any goroutine may use it
 }
 
 // checkResume verifies a paused relay if that is due. It does not use the session's connection: waiting

@@ -16,10 +16,9 @@ const (
 )
 
 // renewTrial ends the state.Trial once the relay has published, and until then renews it if that is due.
-// Calls must not overlap.
 func (s *sources) renewTrial(ctx context.Context) {
 	published := counterValue(s.shared.Metrics.Settled) > 0 || s.outbox.AfterPublish == checkpoint.Keep // keep settles nothing
-	due := published || time.Since(s.resume.trialRenewed) > trialInterval
+	due := published || time.Since(time.Unix(s.resume.trialRenewed.Load(), 0)) > trialInterval
 	if !due || !s.tables.InTrial.Load() {
 		return
 	}
@@ -36,5 +35,5 @@ func (s *sources) renewTrial(ctx context.Context) {
 		s.log.Debug("cannot record the progress of the first start", "error", err)
 		return
 	}
-	s.resume.trialRenewed = time.Now()
+	s.resume.trialRenewed.Store(time.Now().Unix())
 }

@@ -68,7 +68,7 @@ SELECT bool_and(cmin::text = '0' AND xmax::text = '0') FROM (SELECT cmin, xmax F
 // a later part of it may have been filled in inside savepoints.
 func (s *session) noteCaughtUp() {
 	current := !s.wire.Behind() || s.feedback.keepaliveLSN == s.feedback.received
-	if current && s.source.types.matched && !s.tracker.InTransaction() {
+	if current && s.source.types.matched && !s.tracker.InTransaction() && s.shutdown.since.IsZero() { // no write may follow the last confirmation
 		s.source.habit.set(state.InsertsComplete)
 	}
 }

@@ -59,6 +59,9 @@ func (s *session) drain(limit time.Duration) error {
 		}
 	}
 
+	if s.stopping() && s.source.beforeStop != nil {
+		s.source.beforeStop(s.lookup.ctx)
+	}
 	if s.shutdown.idleUntil != 0 && s.feedback.trusted.Load() {
 		s.tracker.Idle(s.shutdown.idleUntil)
 	}

@@ -41,6 +41,9 @@ type Options struct {
 	// OnTakeoverRequest, if set, is the OnRequest of a standby's leader.Lock.
 	OnTakeoverRequest func() bool
 
+	// BeforeStop, if set, runs once a stopping stream has drained. The stream then confirms its writes too, as pg_upgrade requires.
+	BeforeStop func(context.Context)
+
 	// ReadsCommitted publishes the table's version of the rows that the application completes after their insert.
 	ReadsCommitted bool
 
@@ -61,6 +64,7 @@ type Source struct {
 	stateTable        state.Table
 	metrics           *metrics
 	onTakeoverRequest func() bool
+	beforeStop        func(context.Context)
 	keptRows          atomic.Pointer[KeptRows]
 	state             atomic.Pointer[State]
 
@@ -120,7 +124,7 @@ func (p Phase) Active() bool { return p != PhaseStopped && p != PhaseConnecting 
 func New(o Options) *Source {
 	src := &Source{
 		cfg: o.Config, outbox: *o.Shared.Outbox, shared: o.Shared, lifecycle: o.Lifecycle, stateTable: state.For(o.Shared.Outbox),
-		onTakeoverRequest: o.OnTakeoverRequest, readsCommitted: o.ReadsCommitted,
+		onTakeoverRequest: o.OnTakeoverRequest, beforeStop: o.BeforeStop, readsCommitted: o.ReadsCommitted,
 		sweep: o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}
 	src.types.states = make(map[eventType]*typeState)

@@ -303,7 +303,10 @@ func strayRelay(in *incident) {
 	in.Setenv("KAFKA_BROKERS", other.ListenAddrs()[0])
 	stray := in.start("b")
 	in.fires("OutboxClustersDiffer critical")
-	in.advises("the cluster id of KAFKA_BROKERS is staging instead of walrelay-local")
+	in.reports(func(s relay.Status) bool {
+		return strings.Contains(s.Reason, "the cluster id of KAFKA_BROKERS is staging instead of walrelay-local")
+	})
+	in.advises("To end the wait")
 
 	leader.Stop(in.t)
 	in.expect(`walrelay_cluster_differs{job="$job",instance="b"}`, is(0))
