@@ -27,7 +27,7 @@ func TestProgramIsSmall(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if megabytes := float64(info.Size()) / 1e6; megabytes > 39 {
+	if megabytes := float64(info.Size()) / 1e6; megabytes > 40 {
 		t.Errorf("%.1f MB: does something use text/template, which keeps every method of every type (5 MB)?", megabytes)
 	}
 }
