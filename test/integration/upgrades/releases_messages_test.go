@@ -84,7 +84,7 @@ func TestMessageRecordOfARelease(t *testing.T) {
 	t.Parallel()
 	for _, released := range []program{
 		fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, twelfthRelease, thirteenthRelease,
-		fourteenthRelease, latestRelease,
+		fourteenthRelease, fifteenthRelease, latestRelease,
 	} {
 		t.Run(string(released), func(t *testing.T) { testMessageRecord(t, released) })
 	}
@@ -99,8 +99,8 @@ func testMessageRecord(t *testing.T, released program) {
 	emit("1")
 	f.Events(t, 1)
 	old.Stop(t)
-	if got := f.DB.Text(t, "SELECT paused_topics ? '/messages' FROM walrelay_state WHERE shard = "+staterow.Phase); got != "t" {
-		t.Fatal("the release has not stored its notice")
+	if got := f.DB.Text(t, "SELECT paused_topics ? '/messages' FROM walrelay_state WHERE shard = "+staterow.Phase); got != "t" && released != latestRelease {
+		t.Fatal("the release has not stored its notice") // releases up to 6a666abb write it
 	}
 	emit("2")
 
