@@ -55,15 +55,12 @@ func (p Profile) MappedTopics() (topics []string) {
 	return topics
 }
 
-// TopicVariables decide the topics and the format, besides the template and its service.
-var TopicVariables = []string{
-	"ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME", "ROUTER_FORMAT",
-	"OUTBOX_COLUMN_TOPIC", "OUTBOX_COLUMN_AGGREGATE_TYPE", "OUTBOX_COLUMN_EVENT_TYPE",
-}
-
 // SameTopics reports whether both profiles are known, and send each event to the same topic in the same format.
 func (p Profile) SameTopics(other Profile) bool {
-	for _, name := range TopicVariables {
+	for _, name := range []string{
+		"ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME", "ROUTER_FORMAT",
+		"OUTBOX_COLUMN_TOPIC", "OUTBOX_COLUMN_AGGREGATE_TYPE", "OUTBOX_COLUMN_EVENT_TYPE",
+	} {
 		if p.Value(name) != other.Value(name) {
 			return false
 		}

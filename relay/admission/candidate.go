@@ -120,7 +120,7 @@ func (c Candidate) Succeed(last state.Record) state.Settings {
 	// A difference that has not stopped the relay was accepted. The earlier settings of a copy are those of its original,
 	// and any dump may be a copy.
 	final := len(c.differences(last)) > 0 || c.isCopy(last) || last.OtherSystem
-	s.Replace(c.profile(), last.Now, final)
+	s.Replace(c.Outbox.Choices.Profile, last.Now, final)
 
 	required := slices.Collect(maps.Keys(s.Current.Variables))
 	for _, earlier := range mayReturn(s.Earlier, last.Now) {
@@ -128,17 +128,6 @@ func (c Candidate) Succeed(last state.Record) state.Settings {
 	}
 	s.Describe(c.Outbox, required)
 	return s
-}
-
-// profile omits a column variable that has no effect on this table, so that it can be removed once the default column is added.
-func (c Candidate) profile() table.Profile {
-	p := c.Outbox.Choices.Profile
-	p.Variables = maps.Clone(p.Variables)
-	maps.DeleteFunc(p.Variables, func(name, _ string) bool {
-		namesTopics := slices.Contains(table.TopicVariables, name) // the audit compares those without the table
-		return strings.HasPrefix(name, "OUTBOX_COLUMN_") && !namesTopics && !c.hasColumn(p.Value(name)) && !c.hasColumn(c.Outbox.Choices.Defaults[name])
-	})
-	return p
 }
 
 // Accepted returns the settings that walrelay accept stores in place of last.

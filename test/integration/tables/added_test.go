@@ -117,7 +117,7 @@ func TestCheckpointSurvivesANewSecondaryKey(t *testing.T) {
 	const createdAt = " ADD created_at timestamptz NOT NULL DEFAULT now();"
 	for name, c := range map[string]struct{ change, eventID string }{
 		"created_at": {"ALTER TABLE outbox" + createdAt + "ALTER TABLE outbox_dead_letter" + createdAt, "-"},
-		"event_id":   {"ALTER TABLE outbox ADD event_id uuid NOT NULL DEFAULT gen_random_uuid(); DROP TABLE outbox_dead_letter;", ""},
+		"event_id":   {"ALTER TABLE outbox ADD event_id uuid NOT NULL DEFAULT gen_random_uuid(); DROP TABLE outbox_dead_letter;", "event_id"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBothModes(t, func(t *testing.T, mode string) {
