@@ -32,7 +32,7 @@ func Command() *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
 		Use:         "accept",
-		Short:       "Accept the settings for which a relay waits",
+		Short:       "Confirm changed settings that keep a relay from publishing",
 		Annotations: cli.ActsOn(cli.AllPipelines),
 		Long: `A relay waits if its settings would send events elsewhere: another Kafka cluster or ROUTER_SERVICE, a lost
 variable, or a copy of the database. If that is intended, run this command with the settings of that relay.
