@@ -13,6 +13,7 @@ import (
 
 	"walrelay/migrations"
 	"walrelay/outbox"
+	"walrelay/test/harness/delay"
 )
 
 const publication = "walrelay"
@@ -23,6 +24,9 @@ type database struct {
 	name string
 	conn *pgx.Conn
 
+	shape shape
+	proxy *delay.Proxy // if set, the peers connect through it
+
 	messages bool   // fill and single-event commits emit logical messages instead of inserting rows
 	large    bool   // single-event commits write 10 kB instead of 300 bytes
 	padding  string // SQL that fill appends to each payload
@@ -32,6 +36,7 @@ type database struct {
 type shape struct {
 	hot      bool   // walrelay migrate up --hot
 	notify   bool   // walrelay migrate up --notify
+	uuid     bool   // see uuidIDsSQL
 	template string // the database to copy; empty for none
 }
 
@@ -51,7 +56,7 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 		return nil, err
 	}
 
-	d = &database{bench: b, name: name}
+	d = &database{bench: b, name: name, shape: k}
 	d.conn, err = pgx.Connect(ctx, b.pg.SocketURL(name))
 	if err != nil {
 		return nil, fmt.Errorf("connect to database %s: %w", name, err)
@@ -66,8 +71,20 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 	if _, err := migrations.Up(ctx, d.conn, options); err != nil {
 		return nil, fmt.Errorf("migrate database %s: %w", name, err)
 	}
+	if k.uuid {
+		if _, err := d.conn.Exec(ctx, uuidIDsSQL); err != nil {
+			return nil, fmt.Errorf("change the ids of database %s: %w", name, err)
+		}
+	}
 	return d, d.createRole(ctx, relayRole, options)
 }
+
+// uuidIDsSQL makes the row id a UUID, and orders the pending rows by their time. An id is a hash of the row's
+// number, which scatters it like a random one, but lets database.settled find the last row.
+const uuidIDsSQL = `CREATE SEQUENCE outbox_number;
+	ALTER TABLE outbox DROP id;
+	ALTER TABLE outbox ADD id uuid PRIMARY KEY DEFAULT md5(nextval('outbox_number')::text)::uuid;
+	CREATE INDEX ON outbox (created_at) WHERE published_at IS NULL`
 
 // defaultOptions returns the migration options of the default outbox.
 func defaultOptions() (migrations.Options, error) {
@@ -195,9 +212,14 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 // settled waits until row id is marked as published or deleted. The relay does that roughly oldest
 // first, so callers pass the last row of a backlog.
 func (d *database) settled(ctx context.Context, id, after string) (time.Time, error) {
+	value := "$1::text::bigint"
+	if d.shape.uuid {
+		value = "md5($1::text)::uuid"
+	}
+
 	for {
 		var open bool
-		err := d.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM outbox WHERE id = $1::text::bigint AND ($2 OR published_at IS NULL))",
+		err := d.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM outbox WHERE id = "+value+" AND ($2 OR published_at IS NULL))",
 			id, after == "delete").Scan(&open)
 		if err != nil {
 			return time.Time{}, fmt.Errorf("check whether row %s is pending: %w", id, err)

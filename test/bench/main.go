@@ -117,7 +117,7 @@ func main() {
 		case profileCommand:
 			exit(profiledRelay(os.Args[2:]))
 		case workerCommand:
-			exit(pollingWorker())
+			exit(pollingWorker(os.Args[2:]))
 		case figuresCommand:
 			exit(makeFigures(os.Args[2:]))
 		}

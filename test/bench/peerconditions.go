@@ -7,13 +7,21 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"walrelay/test/harness/delay"
 )
 
 const (
 	largeEventsPhase = "large-events"
 	oldSnapshotPhase = "old-snapshot"
+	uuidPhase        = "uuid-ids"
+	hotPhase         = "hot-layout"
+	distantPhase     = "distant"
+
+	distantRoundTrip = 20 * time.Millisecond
 
 	// paddingBytes of hexadecimal digits, which hardly compress, make an event of 300 bytes one of 10 kB.
 	paddingBytes = 9_696
@@ -22,7 +30,8 @@ const (
 	largeBacklogDivisor = 10
 )
 
-// conditionPhases repeat the speed phases with 10 kB events, and under an old snapshot.
+// conditionPhases repeat the speed phases with 10 kB events, and under an old snapshot. They repeat only the
+// catch-up with other tables, and with a distant PostgreSQL.
 func (b *bench) conditionPhases() []peerPhase {
 	const large, old = "10 kB events: ", "old snapshot: "
 	return []peerPhase{
@@ -30,7 +39,22 @@ func (b *bench) conditionPhases() []peerPhase {
 		{name: largeEventsPhase, prefix: large, measure: (*database).largeLatency, rounds: b.rounds, warmUp: true},
 		{name: oldSnapshotPhase, prefix: old, measure: underSnapshot((*database).peerDrain), rounds: b.rounds, warmUp: true, drains: true},
 		{name: oldSnapshotPhase, prefix: old, measure: underSnapshot((*database).agedLatency), rounds: b.rounds, warmUp: true},
+		{name: uuidPhase, prefix: "UUID ids: ", measure: (*database).peerDrain, rounds: b.rounds, warmUp: true, drains: true, shape: shape{uuid: true}},
+		{name: hotPhase, prefix: "HOT layout: ", measure: (*database).peerDrain, rounds: b.rounds, warmUp: true, drains: true, shape: shape{hot: true}},
+		{name: distantPhase, prefix: "distant PostgreSQL: ", measure: (*database).distantDrain, rounds: b.rounds, warmUp: true, drains: true},
 	}
+}
+
+// distantDrain is peerDrain with a round trip of distantRoundTrip between the peer and PostgreSQL.
+func (d *database) distantDrain(ctx context.Context, p peer, r *peerResult) (err error) {
+	d.proxy, err = delay.Listen()
+	if err != nil {
+		return err
+	}
+	defer d.proxy.Close()
+
+	d.proxy.SetRoundTrip(distantRoundTrip)
+	return d.peerDrain(ctx, p, r)
 }
 
 // paddingSQL adds a field of paddingBytes to the payload of event number n.

@@ -19,7 +19,7 @@ var peerIDs = []string{
 }
 
 // phaseNames are the values of --phases.
-var phaseNames = []string{"catch-up", "latency", largeEventsPhase, oldSnapshotPhase, "idle-slot", "kill"}
+var phaseNames = []string{"catch-up", "latency", largeEventsPhase, oldSnapshotPhase, uuidPhase, hotPhase, distantPhase, "idle-slot", "kill"}
 
 // These figures are evaluated as well as printed.
 const (
@@ -166,6 +166,7 @@ func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) (
 		defer cancel()
 		b.trials++
 		phase.shape.notify = all[i].id == notifyPeer
+		phase.shape.hot = phase.shape.hot && all[i].id != "worker" // it needs the index of pending rows
 		d, err := b.databaseOf(ctx, fmt.Sprint("peer_", b.trials), phase.shape)
 		if err == nil {
 			d.messages = all[i].messages
@@ -214,9 +215,19 @@ func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) (
 }
 
 // peerLaunch returns the launch settings of a peer and creates its slot, unless it polls.
-func (d *database) peerLaunch(ctx context.Context, p peer) (launch, error) {
-	l := p.launch
+func (d *database) peerLaunch(ctx context.Context, p peer) (l launch, err error) {
+	l = p.launch
 	l.url = d.url()
+	if d.proxy != nil {
+		l.url, err = d.urlThrough(d.proxy)
+		if err != nil {
+			return l, err
+		}
+	}
+	if d.shape.uuid && p.id == "worker" {
+		l.self = []string{workerCommand, uuidPhase}
+	}
+
 	l.slot = d.slot("slot")
 	l.after = p.after
 	if l.mode == polling {

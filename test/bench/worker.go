@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"walrelay/test/worker"
@@ -14,11 +15,18 @@ const (
 	workerPause   = 50 * time.Millisecond
 )
 
-// pollingWorker publishes the outbox with a typical hand-written polling loop.
-func pollingWorker() error {
-	w := worker.Worker{
+// pollingWorker publishes the outbox with a typical hand-written polling loop. With the argument uuidPhase, the ids are UUIDs.
+func pollingWorker(args []string) error {
+	if slices.Contains(args, uuidPhase) {
+		return runWorker[[16]byte]("created_at")
+	}
+	return runWorker[int64]("id")
+}
+
+func runWorker[ID any](order string) error {
+	w := worker.Worker[ID]{
 		Take: fmt.Sprintf(`SELECT id, event_id::text AS event, aggregate_type AS type, aggregate_id AS key, payload::text AS payload
-			FROM outbox WHERE published_at IS NULL ORDER BY id LIMIT %d FOR UPDATE SKIP LOCKED`, workerBatch),
+			FROM outbox WHERE published_at IS NULL ORDER BY %s LIMIT %d FOR UPDATE SKIP LOCKED`, order, workerBatch),
 		Mark: "UPDATE outbox SET published_at = now() WHERE id = ANY($1)",
 		Topic: func(typ string) string {
 			return os.Getenv("ROUTER_SERVICE") + "." + typ + ".created"

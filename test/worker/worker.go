@@ -17,21 +17,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Worker polls one table.
-type Worker struct {
+// Worker polls one table, whose row ids have the Go type ID.
+type Worker[ID any] struct {
 	Take  string // SQL for the next rows: id, event, type, key and payload, the last four as text
 	Mark  string // SQL that marks the rows whose ids are in $1
 	Topic func(typ string) string
 	Pause time.Duration // sleep after an empty poll
 }
 
-type event struct {
-	ID                        int64
+type event[ID any] struct {
+	ID                        ID
 	Event, Type, Key, Payload string
 }
 
 // Run publishes from DATABASE_URL to KAFKA_BROKERS. On SIGTERM it finishes the batch and returns.
-func (w *Worker) Run() error {
+func (w *Worker[ID]) Run() error {
 	stop, done := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer done()
 	ctx := context.WithoutCancel(stop)
@@ -78,13 +78,13 @@ func newClient() (*kgo.Client, error) {
 	return kgo.NewClient(opts...)
 }
 
-func (w *Worker) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int, error) {
+func (w *Worker[ID]) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int, error) {
 	rows, err := tx.Query(ctx, w.Take)
 	if err != nil {
 		return 0, err
 	}
 
-	events, err := pgx.CollectRows(rows, pgx.RowToStructByName[event])
+	events, err := pgx.CollectRows(rows, pgx.RowToStructByName[event[ID]])
 	if err != nil {
 		return 0, err
 	}
@@ -92,7 +92,7 @@ func (w *Worker) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int,
 		return 0, nil
 	}
 
-	var ids []int64
+	var ids []ID
 	var records []*kgo.Record
 	for _, e := range events {
 		ids = append(ids, e.ID)
