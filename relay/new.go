@@ -66,6 +66,7 @@ func New(o Options) (*Relay, error) {
 	}
 
 	outbox.Temporary = o.Internal.Temporary
+	outbox.MinRangeRows = o.Internal.MinRangeRows
 	o.followPrimary(outbox)
 	outbox.Database.AfterConnect = r.auth.connected
 

@@ -25,24 +25,7 @@ func (t Target) ProbeSQL(condition string) (setup, statement string) {
 
 // changeSQL returns the WITH clause of settleSQL, which makes the change. The SQL condition allowed can veto it.
 func (t Target) changeSQL(wanted, ready, deadLetters, allowed string) string {
-	change := ""
-	unsettled := ""
-
-	switch t.After {
-	case checkpoint.Mark:
-		change = "update {table} o set " + t.Mark
-	case checkpoint.Delete:
-		change = "delete from {table} o"
-	default:
-		panic("checkpoint: " + string(t.After) + " settles nothing")
-	}
-
-	if t.skipsMarked(deadLetters) {
-		// CASE hides the condition from the planner. It could otherwise choose the partial polling
-		// index and scan the whole backlog for each row.
-		unsettled = "and case when " + t.Open("o") + " then true end"
-	}
-
+	unsettled := t.unsettledSQL(deadLetters)
 	if t.RequireUnique { // a scalar subquery fails if it returns more than one row
 		unsettled += " and (select true from {table} o where {same} and case when " + t.Open("o") + " then true end) is not false"
 	}
@@ -61,12 +44,34 @@ func (t Target) changeSQL(wanted, ready, deadLetters, allowed string) string {
 			where age(l.writer) > (select age(pg_snapshot_xmin(pg_current_snapshot())::xid))
 			   or exists (select from {table} o where o.ctid = l.tuple and o.tableoid = l.part{days} offset 0)
 		), touched as (
-			` + change + `
+			` + t.commandSQL() + `
 			where o.ctid = any (array(select tuple from locked)){days}{guard}
 			  and ((o.tableoid, o.ctid) in (select part, tuple from locked)) is true
 			  and ` + allowed + `
 			returning o.{id} as id, o.{event_id} as event_id
 		)`
+}
+
+// commandSQL returns the start of the UPDATE or DELETE of table row o.
+func (t Target) commandSQL() string {
+	switch t.After {
+	case checkpoint.Mark:
+		return "update {table} o set " + t.Mark
+	case checkpoint.Delete:
+		return "delete from {table} o"
+	}
+	panic("checkpoint: " + string(t.After) + " settles nothing")
+}
+
+// unsettledSQL returns an SQL conjunct, starting with AND, that excludes table row o if the statement must leave it alone.
+func (t Target) unsettledSQL(deadLetters string) string {
+	if !t.skipsMarked(deadLetters) {
+		return ""
+	}
+
+	// CASE hides the condition from the planner. It could otherwise choose the partial polling
+	// index and scan the whole backlog for each row.
+	return "and case when " + t.Open("o") + " then true end"
 }
 
 // skipsMarked reports whether the statement leaves a marked row alone. A published row is deleted even if it is marked. A

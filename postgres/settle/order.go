@@ -28,6 +28,15 @@ func (o Outcome) retried() bool { return o == Locked || o == Invisible }
 func (s *Settler) settleInOrder(ctx context.Context, rows []checkpoint.Pending, out []Outcome) error {
 	if _, waiting := s.deadLetters.Counts(); waiting == 0 && len(s.oldest) == 0 {
 		// The common case takes one statement.
+		settled, err := s.settleRange(ctx, rows)
+		if err != nil {
+			return err
+		}
+		if settled {
+			setAll(out, Touched)
+			return nil
+		}
+
 		if err := s.run(ctx, rows, out, ordered(rows)); err != nil {
 			return err
 		}

@@ -47,10 +47,7 @@ func TestRowUpdatedDuringTheStatementDefersItsKey(t *testing.T) {
 	x.insert(x.app, "a1", "a2")
 	x.orderByInitial()
 
-	// The statement waits after it has taken its snapshot, and before it locks the first row.
-	x.settler.Open = func(row string) string {
-		return row + `."sent at" is null and pg_advisory_xact_lock_shared(1)::text = ''`
-	}
+	x.settler.Open = pausingOpen
 	if err := x.settler.Prepare(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -59,6 +59,7 @@ type Settler struct {
 	statement   statement.Prepared
 	prepared    bool
 	hinted      hintedStatement
+	ranges      rangeStatement
 	rebuilt     bool // a dead letter is written from the streamed copy of a deleted row
 	keys        keyArrays
 	oldest      map[checkpoint.KeyHash]checkpoint.Row // the oldest unsettled row of each key
@@ -72,6 +73,10 @@ type Target struct {
 	Open  func(row string) string // returns the SQL condition that the row alias is pending
 	Mark  string                  // SQL assignments that mark a row as published
 	ByID  bool                    // an index begins with the row id
+
+	// MinRangeRows is the size from which a batch may be settled as a range of ids; see ranges.go. It must be 0,
+	// which means never, unless a B-tree index begins with the row id.
+	MinRangeRows int
 
 	Generation string // SQL expression for the current Generation; empty if ids are not reusable
 	Guard      string // optional SQL conjunct, starting with AND, that fails if Table has become the name of another table
@@ -278,7 +283,7 @@ func (s *Settler) Prepare(ctx context.Context) error {
 // Close deallocates the prepared statements. Settlers of the same Target and connection share them.
 func (s *Settler) Close(ctx context.Context) error {
 	s.prepared = false
-	return errors.Join(s.hinted.close(ctx), s.statement.Close(ctx))
+	return errors.Join(s.hinted.close(ctx), s.ranges.close(ctx), s.statement.Close(ctx))
 }
 
 // readOutcome decodes one result row of the settle statement into out. Its columns are the ordinal,

@@ -77,16 +77,21 @@ func TestSettlePrefersRowIDIndex(t *testing.T) {
 	})
 }
 
-// plan returns the EXPLAIN output of the prepared settle statement.
+// plan returns the EXPLAIN output of the general settle statement.
 func (tbl *table) plan() string {
 	tbl.t.Helper()
 	id, _ := tbl.settler.Keys.types()
+	return tbl.explain("%/* walrelay:settle */%skip locked%", fmt.Sprintf("array[]::%s[], array[]::uuid[], true", id))
+}
+
+// explain returns the plan of the latest prepared statement that matches a LIKE pattern.
+func (tbl *table) explain(pattern, args string) string {
+	tbl.t.Helper()
 	var name string
 	const latest = "select name from pg_prepared_statements where statement like $1 order by prepare_time desc limit 1"
-	must(tbl.t, tbl.settler.conn.QueryRow(tbl.t.Context(), latest, "%/* walrelay:settle */%").Scan(&name))
+	must(tbl.t, tbl.settler.conn.QueryRow(tbl.t.Context(), latest, pattern).Scan(&name))
 
-	rows, err := tbl.settler.conn.Query(tbl.t.Context(), fmt.Sprintf(`explain execute "%s" (array[]::%s[], array[]::uuid[], true)`, name, id),
-		pgx.QueryExecModeSimpleProtocol)
+	rows, err := tbl.settler.conn.Query(tbl.t.Context(), fmt.Sprintf(`explain execute "%s" (%s)`, name, args), pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
 		tbl.t.Fatal(err)
 	}

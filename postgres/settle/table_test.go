@@ -2,6 +2,7 @@ package settle
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"slices"
 	"testing"
@@ -13,6 +14,8 @@ import (
 	"walrelay/outbox"
 	"walrelay/test/harness"
 )
+
+var minRangeRows = flag.Int("settle.rangerows", 0, "Target.MinRangeRows of the fixture; 1 tries every batch as a range first")
 
 // table is a fixture: an outbox table in its own database, and a settler for it.
 type table struct {
@@ -60,6 +63,13 @@ func (tbl *table) recreate(ddl string, after checkpoint.AfterPublish) {
 	tbl.db.Exec(tbl.t, `drop table if exists "Outbox events"; `+ddl)
 	tbl.rows = map[string]checkpoint.Pending{}
 	tbl.settler = NewSettler(tbl.db.Connect(tbl.t), TimestampTarget(testTable, testColumns, after), tbl.deadLetters)
+	tbl.settler.MinRangeRows = *minRangeRows
+}
+
+// pausingOpen is a Target.Open that makes the general statement wait for advisory lock 1, after it has taken its
+// snapshot and before it locks the first row.
+func pausingOpen(row string) string {
+	return row + `."sent at" is null and (current_query() not like '%skip ' || 'locked%' or pg_advisory_xact_lock_shared(1)::text = '')`
 }
 
 func (tbl *table) exec(conn *pgx.Conn, sql string, args ...any) {

@@ -1,6 +1,7 @@
 package table
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -80,6 +81,9 @@ func (m Model) PendingSQL(row string) string {
 func (o *Outbox) SettleTarget(info Info) settle.Target {
 	target := settle.Target{Table: o.Table, Keys: info.Model.Keys, After: o.AfterPublish, Mark: info.MarkSQL(), Guard: o.GuardSQL("AND"),
 		Policies: info.RowSecurity, Generation: info.IDGeneration.SQL, Open: info.Model.PendingSQL, ByID: slices.Contains(info.indexed, info.Model.Keys.ID.Name)}
+	if info.Layout.OrderedIDs {
+		target.MinRangeRows = cmp.Or(o.MinRangeRows, settle.MinRangeRows)
+	}
 	if info.partitionedByTime {
 		target.PartitionedBy = o.Columns.CreatedAt
 		target.Zone = info.Definition.Zone

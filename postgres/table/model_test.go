@@ -20,22 +20,23 @@ func TestLookupByIDRequiresIndex(t *testing.T) {
 		Columns: outbox.Columns{ID: "id", EventID: "event_id", PublishedAt: "published_at"}}
 
 	for _, step := range []struct {
-		ddl  string
-		want bool
+		ddl          string
+		want, ranges bool
 	}{
-		{"SELECT 'the event ids have an index, and the row ids none'", false},
-		{"CREATE INDEX ON outbox USING brin (id)", false},
-		{"CREATE INDEX ON outbox (id) WHERE published_at IS NULL", false},
-		{"CREATE INDEX ON outbox (event_id, id)", false},
-		{"CREATE INDEX ON outbox (id, event_id)", true},
+		{"SELECT 'the event ids have an index, and the row ids none'", false, false},
+		{"CREATE INDEX ON outbox USING brin (id)", false, false},
+		{"CREATE INDEX ON outbox (id) WHERE published_at IS NULL", false, false},
+		{"CREATE INDEX ON outbox (event_id, id)", false, false},
+		{"CREATE INDEX ON outbox USING hash (id)", true, false},
+		{"CREATE INDEX ON outbox (id, event_id)", true, true},
 	} {
 		db.Exec(t, step.ddl)
 		v, err := box.Describe(t.Context(), db.Connect(t))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := box.SettleTarget(v).ByID; got != step.want {
-			t.Errorf("after %s: %v", step.ddl, got)
+		if got := box.SettleTarget(v); got.ByID != step.want || (got.MinRangeRows > 0) != step.ranges {
+			t.Errorf("after %s: ByID is %t, and MinRangeRows %d", step.ddl, got.ByID, got.MinRangeRows)
 		}
 	}
 }

@@ -33,6 +33,8 @@ type Outbox struct {
 	// Temporary is set for the table of walrelay compare, which has no state and no dead letters.
 	Temporary bool
 
+	MinRangeRows int // see settle.Target; 0 selects the default
+
 	Names StreamNames // resolved by Describe; the publication's row filter applies in every mode
 
 	MessagePrefix    string // REPLICATION_MESSAGE_PREFIX

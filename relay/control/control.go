@@ -54,6 +54,7 @@ type Options struct {
 	MemoryShares int            // the number of relays among which RELAY_MEMORY_LIMIT is divided; 0 means 1
 	Trace        delivery.Trace // optional
 	SettleRows   int            // rows per UPDATE or DELETE in WAL mode; 0 selects the default
+	MinRangeRows int            // see settle.Target; 0 selects the default
 	Temporary    bool           // the table is temporary: use no state table and no dead letters
 }
 

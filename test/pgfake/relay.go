@@ -174,6 +174,13 @@ func (s *Server) relay() {
 		Columns: []Column{{"n", int8}, {"marked", boolean}, {"snapshot", text}, {"available", boolean}},
 		Run:     s.settleUntouched,
 	})
+
+	s.Handle(Statement{
+		Match:   Containing("/* walrelay:settle */ /* by range */"),
+		Params:  []uint32{int8, int8, pgtype.ByteaOID, pgtype.UUIDArrayOID, int8},
+		Columns: []Column{{"settled", boolean}},
+		Run:     settleRange,
+	})
 }
 
 func (s *Server) serverInfo(*Call) ([][]any, error) {
@@ -356,16 +363,11 @@ func (s *Server) settleUntouched(c *Call) ([][]any, error) {
 		return s.resolve(c, events)
 	}
 
-	after := Mark
-	if containsSQL(c.SQL, "delete from") {
-		after = Delete
-	}
-
 	required, err := c.requiredRows(2, len(ids))
 	if err != nil {
 		return nil, err
 	}
-	out, err := c.settle(ids, events, after, required)
+	out, err := c.settle(ids, events, c.after(), required)
 	return out.rows(), err
 }
 

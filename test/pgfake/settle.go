@@ -2,6 +2,7 @@ package pgfake
 
 import (
 	"cmp"
+	"errors"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -36,6 +37,36 @@ type Settled struct {
 // up to lock_timeout or statement_timeout.
 func (c *Call) Settle(ids []int64, events []outbox.EventID, after After) (Settled, error) {
 	return c.settle(ids, events, after, 0)
+}
+
+// settleRange handles the statement that marks or deletes a range of ids, either all rows of its batch or none.
+func settleRange(c *Call) ([][]any, error) {
+	var low, required int64
+	var members []byte
+	var uuids [][16]byte
+	if err := errors.Join(c.Scan(0, &low), c.Scan(2, &members), c.Scan(3, &uuids), c.Scan(4, &required)); err != nil {
+		return nil, err
+	}
+
+	var ids []int64
+	var events []outbox.EventID
+	for n, event := range uuids {
+		if members[n/8]&(1<<(n%8)) != 0 {
+			ids = append(ids, low+int64(n))
+			events = append(events, event)
+		}
+	}
+
+	out, err := c.settle(ids, events, c.after(), int(required))
+	return [][]any{{len(out.Touched) > 0}}, err
+}
+
+// after returns what a settle statement does to its rows.
+func (c *Call) after() After {
+	if containsSQL(c.SQL, "delete from") {
+		return Delete
+	}
+	return Mark
 }
 
 // requiredRows returns n if the statement's boolean parameter param asks to change all n rows or

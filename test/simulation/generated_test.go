@@ -19,6 +19,7 @@ import (
 var generators = map[string]func(seed uint64) Plan{
 	"TestSmallScenarios":             generateSmall,
 	"TestSmallDefaultScenarios":      generateSmallDefault,
+	"TestSmallScenariosWithRanges":   generateWithRanges,
 	"TestScenarios":                  Generate,
 	"TestShardedScenarios":           generateSharded,
 	"TestPooledScenariosWithTenants": generateWithTenants,
@@ -28,6 +29,13 @@ func generateWithTenants(seed uint64) Plan {
 	p := generatePooled(seed)
 	p.Setup.Tenants = 3
 	p.Steps = steps(p.Steps, []Step{{At: time.Duration(seed%10) * time.Second, Do: stuckTenant{}}})
+	return p
+}
+
+// generateWithRanges tries even a single row as a range of ids, because a small plan has no batch of the usual size.
+func generateWithRanges(seed uint64) Plan {
+	p := generateSmall(seed)
+	p.Setup.RangeRows = 1
 	return p
 }
 
@@ -51,6 +59,8 @@ func TestScenarios(t *testing.T) {
 func TestSmallScenarios(t *testing.T) { runGenerated(t, 3*themedRuns(), t.Name()) }
 
 func TestSmallDefaultScenarios(t *testing.T) { runGenerated(t, 2*themedRuns(), t.Name()) }
+
+func TestSmallScenariosWithRanges(t *testing.T) { runGenerated(t, 2*themedRuns(), t.Name()) }
 
 // search is the mix of make scenarios. A third of it has the default configuration: the small plans that say so, and every
 // third plan of TestScenarios. A large plan costs about as much as six small ones.

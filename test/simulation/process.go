@@ -204,6 +204,7 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 
 	o.Internal.Trace = hook{l: w.ledger, process: p}
 	o.Internal.SettleRows = setup.Settle
+	o.Internal.MinRangeRows = setup.RangeRows
 	p.options = o
 	p.metrics = prometheus.NewRegistry()
 	o.Registry = p.metrics

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"bytes"
 	"flag"
 	"fmt"
@@ -22,6 +23,7 @@ var (
 	details     = flag.Int("sim.details", 2, "failing scenarios to shrink and print in full")
 	printPlans  = flag.Bool("sim.plan", false, "print the plan of each scenario")
 	printLogs   = flag.Bool("sim.log", false, "print the relays' logs of each scenario")
+	rangeRows   = flag.Int("sim.rangerows", 0, "overrides Setup.RangeRows in every scenario: 1 forces the range statement on, and 1000000 off")
 	withoutPool = flag.Bool("sim.nopool", false, "run generated scenarios without pools, to find out whether a failure needs one")
 )
 
@@ -54,6 +56,7 @@ const (
 // of the producer id. Such a plan is rerun on one broker, and fails if it hangs again.
 func run(t *testing.T, p Plan) Result {
 	t.Helper()
+	p.Setup.RangeRows = cmp.Or(*rangeRows, p.Setup.RangeRows)
 	r, finished := runOnce(t, p)
 	if !finished {
 		p.Setup.Brokers = 1

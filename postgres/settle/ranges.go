@@ -1,0 +1,176 @@
+package settle
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/checkpoint"
+	"walrelay/outbox"
+	"walrelay/postgres/searchpath"
+	"walrelay/postgres/statement"
+)
+
+// In a backlog, the ids of a batch are nearly consecutive, and nobody else uses its rows. A scan of that range can then
+// change them without looking up and locking each one first. That statement changes the whole batch or nothing, and leaves
+// every other outcome to the general statement.
+
+const (
+	// MinRangeRows is the usual value of Target.MinRangeRows. With fewer rows, a failed attempt costs more than a successful one saves.
+	MinRangeRows = 256
+
+	maxRangeSpread  = 4  // ids in the range per row of the batch, because the scan also reads the other rows
+	maxRangeBackoff = 63 // batches between two attempts, if all attempts fail
+)
+
+// rangeStatement is the statement for a range of ids, with its reused arguments.
+type rangeStatement struct {
+	prepared statement.Prepared
+	ready    bool
+	skip     int // batches until the next attempt
+	backoff  int // the value of skip after the next failure
+
+	members, events []byte
+}
+
+func (r *rangeStatement) close(ctx context.Context) error {
+	prepared := r.prepared
+	*r = rangeStatement{}
+	return prepared.Close(ctx)
+}
+
+// usesRanges reports whether an integer id and an event id identify a row without further checks. A table that is partitioned
+// by time is excluded, because the scan would lock all its partitions.
+func (t Target) usesRanges() bool {
+	return t.MinRangeRows > 0 && t.Keys.IsCompact() && t.Generation == "" && !t.RequireUnique && t.PartitionedBy == ""
+}
+
+// rangeSQL returns a statement that changes all $5 rows of a batch or none, and returns whether it has changed them. $1 and $2
+// are the lowest and the highest id. For each id between them, the bitmap $3 tells whether it is in the batch, and $4 has its event id.
+//
+// A first scan verifies that every row is visible and pending, and has no xmax, so that nobody has locked it. If one is changed or
+// locked after that, the second scan omits it, and the invalid cast undoes the statement. Ids are counted once, or two rows with
+// the same keys could hide a missing one.
+//
+// A row that is locked between the second scan's test and its change makes the statement wait, first for the tuple and then for
+// the transaction. lock_timeout ends each wait after 50 ms, long before PostgreSQL would search for a deadlock.
+func (t Target) rangeSQL() string {
+	// CASE keeps the subscripts within their bounds, and the planner off the other indexes.
+	inBatch := `o.{id} between $1::bigint and $2::bigint and case
+		when o.{id} not between $1 and $2 or not o.xmax = '0' then false
+		when get_bit($3::bytea, o.{id} - $1) = 1 then o.{event_id} = ($4::uuid[])[o.{id} - $1 + 1] ` + t.unsettledSQL("") + `
+		end`
+
+	return t.expand(searchpath.WithUserPath(`/* walrelay:settle */ /* by range */
+		with touched as (
+			` + t.commandSQL() + `
+			where ` + inBatch + `{guard}
+			  and (select count(distinct o.{id}) = $5::bigint and set_config('lock_timeout', '50ms', true) is not null
+			       from {table} o where ` + inBatch + `)
+			returning o.{id} as id
+		)
+		select case count(distinct id) when $5 then 'true' when 0 then 'false'
+			else 'walrelay will retry this batch, in which a row was locked or changed' end::boolean
+		from touched`))
+}
+
+// settleRange reports whether it has settled all rows. If it returns false and no error, it has changed none.
+func (s *Settler) settleRange(ctx context.Context, rows []checkpoint.Pending) (settled bool, err error) {
+	// A failure would abort a transaction block, and a shared connection must keep its shorter lock_timeout.
+	if !s.usesRanges() || len(rows) < s.MinRangeRows || s.conn.PgConn().TxStatus() != txIdle || statement.IsShared(s.conn) {
+		return false, nil
+	}
+
+	r := &s.ranges
+	if r.skip > 0 {
+		r.skip--
+		return false, nil
+	}
+
+	args, dense := r.encode(rows)
+	if !dense {
+		return false, nil
+	}
+
+	settled, err = s.execRange(ctx, args)
+	if settled {
+		r.backoff = 0
+		return true, nil
+	}
+
+	r.skip = r.backoff
+	r.backoff = min(2*r.backoff+1, maxRangeBackoff)
+
+	// The general statement meets a lasting error again. After a statement timeout, there is no time left for it.
+	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok && refusal.Code != pgerrcode.QueryCanceled && !s.conn.IsClosed() {
+		return false, nil
+	}
+	return false, err
+}
+
+// txIdle is the status of a connection outside a transaction block.
+const txIdle = 'I'
+
+func (s *Settler) execRange(ctx context.Context, args [][]byte) (settled bool, err error) {
+	r := &s.ranges
+	if !r.ready {
+		r.prepared, err = statement.Prepare(ctx, s.conn, s.rangeSQL())
+		if err != nil {
+			return false, fmt.Errorf("prepare the statement: %w", err)
+		}
+		r.ready = true
+	}
+
+	formats := []int16{pgx.TextFormatCode, pgx.TextFormatCode, pgx.BinaryFormatCode, pgx.BinaryFormatCode, pgx.TextFormatCode}
+	result := r.prepared.Exec(ctx, args, formats).Read()
+	if result.Err != nil {
+		return false, result.Err
+	}
+	return string(result.Rows[0][0]) == "t", nil
+}
+
+// encode returns the arguments of rangeSQL, which are valid until the next call, unless the ids are too far apart. If an id
+// occurs twice, the statement finds too few rows.
+func (r *rangeStatement) encode(rows []checkpoint.Pending) (args [][]byte, dense bool) {
+	low := rows[0].Row.RowID
+	high := low
+	for i := range rows {
+		if rows[i].Row.Text != "" {
+			return nil, false
+		}
+		low = min(low, rows[i].Row.RowID)
+		high = max(high, rows[i].Row.RowID)
+	}
+
+	if uint64(high-low) >= uint64(maxRangeSpread*len(rows)) { // the difference can overflow an int64
+		return nil, false
+	}
+	ids := int(high-low) + 1
+
+	// The array has no NULL, because PostgreSQL could then find an element only by counting.
+	var absent outbox.EventID
+	r.members = append(r.members[:0], make([]byte, (ids+7)/8)...)
+	r.events = appendArray(r.events[:0], pgtype.UUIDOID, ids)
+	header := len(r.events)
+	for range ids {
+		r.events = binary.BigEndian.AppendUint32(r.events, uint32(len(absent)))
+		r.events = append(r.events, absent[:]...)
+	}
+
+	const sizeLen, elementLen = 4, 4 + len(absent)
+	for i := range rows {
+		n := int(rows[i].Row.RowID - low)
+		r.members[n/8] |= 1 << (n % 8)
+		copy(r.events[header+n*elementLen+sizeLen:], rows[i].Row.EventID[:])
+	}
+
+	number := func(n int64) []byte { return strconv.AppendInt(nil, n, 10) }
+	return [][]byte{number(low), number(high), r.members, r.events, number(int64(len(rows)))}, true
+}
