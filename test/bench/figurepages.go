@@ -26,8 +26,14 @@ func (f figures) render(root string) (map[string]string, error) {
 	}
 
 	blocks := map[string]string{"run": f.describeRun()}
-	for name, t := range figureTables() {
-		blocks[name], err = f.markdown(t)
+	tables := figureTables()
+	for name, t := range tables {
+		var inReadme []figureCell
+		if name != summaryTable {
+			inReadme = f.cellsOf(tables[summaryTable])
+		}
+
+		blocks[name], err = f.markdown(t, inReadme)
 		if err != nil {
 			return nil, err
 		}
@@ -38,8 +44,7 @@ func (f figures) render(root string) (map[string]string, error) {
 		"[compared with](#compared-with-debezium-and-a-polling-worker)\n%s ms for a tuned Debezium and %s ms for a polling worker.\n",
 		lowRate, f.medianLatency(latencyPart, "walrelay", lowRate),
 		f.medianLatency(latencyPart, "debezium-tuned", lowRate), f.medianLatency(latencyPart, "worker", lowRate))
-	blocks["summary"] += fmt.Sprintf("\nExactly-once raises walrelay's median latency to %s ms, or to %s ms with three replicas.\nMeasured on %s.\n",
-		f.medianLatency(latencyPart, exactlyOnce, lowRate), f.medianLatency(replicatedPart, exactlyOnce, lowRate), f.Machine)
+	blocks[summaryTable] += fmt.Sprintf("\nMeasured on %s.\n", f.Machine)
 
 	files := map[string]string{filepath.Join(root, chartFile): chart}
 	for _, page := range []string{"README.md", "docs/reference/benchmarks.md", "docs/development/benchmarks.md"} {
@@ -131,7 +136,26 @@ func (f figures) describeRun() string {
 	return out.String()
 }
 
-func (f figures) markdown(t figureTable) (string, error) {
+// figureCell identifies a figure.
+type figureCell struct{ part, peer, series string }
+
+func (f figures) cell(row figureRow, c figureColumn) figureCell {
+	return figureCell{row.part, f.shown(row.part, c).ID, c.prefix + row.series}
+}
+
+func (f figures) cellsOf(t figureTable) (all []figureCell) {
+	for _, row := range t.rows {
+		for _, c := range t.columns {
+			all = append(all, f.cell(row, c))
+		}
+	}
+	return all
+}
+
+// readmeLink replaces a figure that the README shows. The pages are two folders below it.
+const readmeLink = "[README](../../README.md#compared-with-debezium-and-a-polling-worker)"
+
+func (f figures) markdown(t figureTable, inReadme []figureCell) (string, error) {
 	line := func(cells []string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
 	head := []string{"Measurement"}
 	for _, c := range t.columns {
@@ -151,7 +175,14 @@ func (f figures) markdown(t figureTable) (string, error) {
 			}
 			samples = append(samples, values)
 		}
-		text += line(t.cells(row, samples))
+
+		cells := t.cells(row, samples)
+		for i, c := range t.columns {
+			if slices.Contains(inReadme, f.cell(row, c)) {
+				cells[1+i] = readmeLink
+			}
+		}
+		text += line(cells)
 	}
 	return text, nil
 }

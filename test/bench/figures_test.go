@@ -39,13 +39,32 @@ func TestPagesShowTheSavedFigures(t *testing.T) {
 	}
 }
 
+func TestEachFigureHasOneHome(t *testing.T) {
+	f, err := loadFigures(filepath.Join("../..", figuresFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	tables := figureTables()
+	inReadme := f.cellsOf(tables[summaryTable])
+	homes := map[figureCell]string{}
+	for name, table := range tables {
+		for _, cell := range f.cellsOf(table) {
+			if other, repeated := homes[cell]; repeated && !slices.Contains(inReadme, cell) {
+				t.Errorf("the tables %s and %s both show %+v", other, name, cell)
+			}
+			homes[cell] = name
+		}
+	}
+}
+
 func TestDebeziumGetsItsBetterLinger(t *testing.T) {
 	measured := func(peer string, p50 float64) peerResult {
 		r := peerResult{ID: peer}
 		r.record(fmt.Sprintf("p50 at %d commits/s", lowRate), p50, "ms")
 		return r
 	}
-	column := figureTables()["summary"].columns[1]
+	column := figureTables()[summaryTable].columns[1]
 
 	for lingering, want := range map[float64]string{9: debeziumLingerPeer, 11: "debezium-tuned"} {
 		f := figures{Parts: map[string][]peerResult{replicatedPart: {measured("debezium-tuned", 10), measured(debeziumLingerPeer, lingering)}}}

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// figureTable describes a published table. Every cell must have been measured.
+// figureTable describes a published table. Every cell must have been measured. Except for summaryTable, no two
+// tables may have the same cell.
 type figureTable struct {
 	columns []figureColumn
 	rows    []figureRow
@@ -24,6 +25,9 @@ type figureRow struct {
 	best                func([]float64) float64 // nil if no value is better than another
 }
 
+// summaryTable is the README's. It is the only home of its figures, to which the other tables refer.
+const summaryTable = "summary"
+
 // figureTables returns the tables by the names of their markers.
 func figureTables() map[string]figureTable {
 	column := func(title, peer string) figureColumn { return figureColumn{title: title, peer: peer} }
@@ -34,6 +38,7 @@ func figureTables() map[string]figureTable {
 	compared := []figureColumn{relay, debezium, worker}
 	deleting := column("With `delete`", "delete")
 	keeping := column("With `keep`", "keep")
+	messages := column("Logical messages", messagesPeer)
 
 	var rates []figureColumn
 	for _, rate := range sizingRates {
@@ -73,23 +78,23 @@ func figureTables() map[string]figureTable {
 	}
 	replicatedMedian := atRate("Median latency with three replicas", "ms", "p50", lowest)(replicatedPart, lowRate)
 	replicatedP99 := atRate("p99 with three replicas", "ms", "p99", lowest)(replicatedPart, lowRate)
+	catchUpCPU := figureRow{"Process CPU in catch-up, µs/event", catchUpPart, "catch-up CPU", lowest}
 	longestWait := figureRow{"Longest wait during a bulk job, ms", busyPart, "insert: longest wait", lowest}
 
 	return map[string]figureTable{
-		"summary": {columns: compared, brief: true, ranked: true, rows: []figureRow{
+		summaryTable: {columns: compared, brief: true, ranked: true, rows: []figureRow{
 			p50(latencyPart, lowRate), p99(latencyPart, lowRate), replicatedMedian, replicatedP99,
 			catchUp(catchUpPart), memory(catchUpPart), serverCPU(latencyPart, lowRate), wal(latencyPart, lowRate), longestWait,
 		}},
 		"latency": {columns: compared, ranked: true, rows: []figureRow{
-			p50(latencyPart, lowRate), directP50(latencyPart, lowRate),
-			p99(latencyPart, lowRate), directP99(latencyPart, lowRate),
-			serverCPU(latencyPart, lowRate), cpu(latencyPart, lowRate), wal(latencyPart, lowRate),
+			directP50(latencyPart, lowRate), directP99(latencyPart, lowRate), cpu(latencyPart, lowRate),
 			p50(latencyPart, highRate), directP50(latencyPart, highRate),
 			p99(latencyPart, highRate), directP99(latencyPart, highRate),
 			serverCPU(latencyPart, highRate), cpu(latencyPart, highRate), written(latencyPart, highRate),
 		}},
-		"catch-up": {columns: []figureColumn{relay, deleting, keeping, debezium, worker}, ranked: true, rows: []figureRow{
-			catchUp(catchUpPart), catchUpCost(catchUpPart), {"Process CPU in catch-up, µs/event", catchUpPart, "catch-up CPU", lowest}, memory(catchUpPart),
+		"catch-up": {columns: compared, ranked: true, rows: []figureRow{catchUpCost(catchUpPart), catchUpCPU}},
+		"without-marks": {columns: []figureColumn{deleting, keeping, messages}, rows: []figureRow{
+			catchUp(catchUpPart), catchUpCost(catchUpPart), catchUpCPU, memory(catchUpPart),
 		}},
 		"replicated": {
 			columns: []figureColumn{
@@ -107,13 +112,10 @@ func figureTables() map[string]figureTable {
 			{"Spilled to disk by logical decoding, MiB", busyPart, "insert: spilled", nil},
 		}},
 		"modes": {
-			columns: []figureColumn{column("Default", "walrelay"), column("Exactly-once", exactlyOnce), column("Polling", polling)},
+			columns: []figureColumn{column("Exactly-once", exactlyOnce), column("Polling", polling)},
 			rows:    steady(latencyPart, catchUp(catchUpPart), catchUpCost(catchUpPart)),
 		},
-		"messages": {
-			columns: []figureColumn{column("Rows, marked (default)", "walrelay"), column("Rows with `keep`", "keep"), column("Messages", messagesPeer)},
-			rows:    steady(latencyPart, wal(latencyPart, lowRate), catchUp(catchUpPart), catchUpCost(catchUpPart)),
-		},
+		"messages": {columns: []figureColumn{keeping, messages}, rows: steady(latencyPart, wal(latencyPart, lowRate))},
 		"sizing": {columns: rates, brief: true, rows: []figureRow{
 			{"Committed by the writers, events/s", sizingPart, "written", nil},
 			{"Published and marked, events/s", sizingPart, "marked", nil},
