@@ -14,6 +14,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
 	"walrelay/postgres/statement"
 )
@@ -61,6 +62,9 @@ func (t Target) usesRanges() bool {
 //
 // A row that is locked between the second scan's test and its change makes the statement wait, first for the tuple and then for
 // the transaction. lock_timeout ends each wait after 50 ms, long before PostgreSQL would search for a deadlock.
+//
+// That timeout would also apply to triggers, and one that catches errors would silently lose its write. So the statement changes
+// nothing if one could fire. That includes the INSERT triggers of partitions, because a mark can move its row.
 func (t Target) rangeSQL() string {
 	// CASE keeps the subscripts within their bounds, and the planner off the other indexes.
 	inBatch := `o.{id} between $1::bigint and $2::bigint and case
@@ -68,17 +72,26 @@ func (t Target) rangeSQL() string {
 		when get_bit($3::bytea, o.{id} - $1) = 1 then o.{event_id} = ($4::uuid[])[o.{id} - $1 + 1] ` + t.unsettledSQL("") + `
 		end`
 
-	return t.expand(searchpath.WithUserPath(`/* walrelay:settle */ /* by range */
+	const onDelete, onUpdate = 1 << 3, 1 << 4 // bits of pg_trigger.tgtype
+	hasTriggers := fmt.Sprintf(`exists (select from pg_trigger
+		where tgrelid = any ({oid} || array(select relid::oid from pg_partition_tree({oid})))
+		  and (tgtype & %d <> 0 or tgrelid <> {oid}))`, onDelete|onUpdate)
+
+	sql := `/* walrelay:settle */ /* by range */
 		with touched as (
 			` + t.commandSQL() + `
 			where ` + inBatch + `{guard}
-			  and (select count(distinct o.{id}) = $5::bigint and set_config('lock_timeout', '50ms', true) is not null
-			       from {table} o where ` + inBatch + `)
+			  and (select case
+				when ` + hasTriggers + ` then false
+				when (select count(distinct o.{id}) from {table} o where ` + inBatch + `) <> $5::bigint then false
+				else set_config('lock_timeout', '50ms', true) is not null end)
 			returning o.{id} as id
 		)
 		select case count(distinct id) when $5 then 'true' when 0 then 'false'
 			else 'walrelay will retry this batch, in which a row was locked or changed' end::boolean
-		from touched`))
+		from touched`
+
+	return t.expand(searchpath.WithUserPath(sql), "{oid}", "to_regclass("+postgres.Literal(t.Table.SQL())+")::oid")
 }
 
 // settleRange reports whether it has settled all rows. If it returns false and no error, it has changed none.

@@ -13,24 +13,25 @@ import (
 	"walrelay/test/harness"
 )
 
-// countedTable counts the rows that the range statement has tried to change, even if that was rolled back.
+// countedTable has a function for the mark. It counts the rows that the range statement tries to mark, even if that is rolled back.
 const countedTable = `create table "Outbox events" (
 	seq bigint generated always as identity, uid uuid not null default gen_random_uuid(),
 	aggregate_id text not null, payload jsonb, "sent at" timestamptz);
 	create index on "Outbox events" (seq);
 	create index polls on "Outbox events" (seq) where "sent at" is null;
 	create sequence tried;
-	create function count_tried() returns trigger language plpgsql as $$ begin
+	create function count_tried() returns timestamptz language plpgsql as $$ begin
 		perform nextval('public.tried') where current_query() like '%by range%';
-		return coalesce(new, old);
-	end $$;
-	create trigger counted before update or delete on "Outbox events" for each row execute function count_tried()`
+		assert current_query() not like '%by range%' or current_setting('test.refuses', true) is distinct from 'on';
+		return now();
+	end $$`
 
 // withRanges empties a countedTable, and inserts rows for a new settler that tries every batch as a range.
 func (tbl *table) withRanges(after checkpoint.AfterPublish, names ...string) {
 	tbl.t.Helper()
 	target := TimestampTarget(testTable, testColumns, after)
 	target.MinRangeRows = 1
+	target.Mark = `"sent at" = public.count_tried()`
 	tbl.restart(target)
 	tbl.exec(tbl.app, "alter sequence tried restart")
 	tbl.insert(tbl.app, names...)
@@ -41,6 +42,14 @@ func (tbl *table) expectTried(want int) {
 	tbl.t.Helper()
 	if got := tbl.db.Text(tbl.t, "select case when is_called then last_value else 0 end from tried"); got != fmt.Sprint(want) {
 		tbl.t.Errorf("the range statement has tried %s rows, want %d", got, want)
+	}
+}
+
+// expectRange checks whether the range statement has settled the last batch.
+func (tbl *table) expectRange(want bool) {
+	tbl.t.Helper()
+	if r := &tbl.settler.ranges; (r.ready && r.backoff == 0) != want {
+		tbl.t.Errorf("settled as a range: got %t, want %t", !want, want)
 	}
 }
 
@@ -55,7 +64,7 @@ func TestRangeSettlesOnlyItsBatch(t *testing.T) {
 			release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'd' for update`)
 			x.expect([]string{"f", "b", "e"}, Touched, Touched, Touched)
 			x.expectState(want)
-			x.expectTried(3)
+			x.expectRange(true)
 			release()
 		}
 	})
@@ -76,7 +85,7 @@ func TestRangeLeavesOtherOutcomesToTheGeneralStatement(t *testing.T) {
 			"a1+ a1+ a3+", []Outcome{Touched, Removed, Touched}},
 	} {
 		x.withRanges(checkpoint.Mark, all...)
-		x.db.Exec(t, "set session_replication_role = replica; "+c.change+"; reset session_replication_role") // the trigger would leave an xmax
+		x.db.Exec(t, c.change)
 		x.expect(all, c.want...)
 		x.expectState(c.state)
 		x.expectTried(0)
@@ -182,14 +191,35 @@ func TestRangeNeedsCloseIntegerIDs(t *testing.T) {
 	}
 }
 
-// A trigger makes the range statement fail, but not the general one.
+// A trigger would run with the short lock_timeout, and lose its write if it catches errors.
+func TestRangeAvoidsTriggers(t *testing.T) {
+	x := newTable(t, harness.Postgres(t), `create function idle() returns trigger language plpgsql as 'begin return new; end';`+plainTable, checkpoint.Mark)
+	for _, c := range []struct {
+		table, trigger string
+		after          checkpoint.AfterPublish
+		want           bool
+	}{
+		{partitionedTable, `after insert on "Outbox events"`, checkpoint.Mark, true},
+		{plainTable, `after update on "Outbox events" for each row`, checkpoint.Mark, false},
+		{plainTable, `after delete on "Outbox events"`, checkpoint.Delete, false},
+		{partitionedTable, `before insert on part_b for each row`, checkpoint.Mark, false}, // a mark can move its row
+	} {
+		t.Log(c.trigger)
+		x.recreate(c.table, c.after)
+		x.settler.MinRangeRows = 1
+		x.insert(x.app, "a", "b")
+		x.expect([]string{"a"}, Touched)
+		x.expectRange(true)
+
+		x.exec(x.app, "create trigger added "+c.trigger+" execute function idle()")
+		x.expect([]string{"b"}, Touched)
+		x.expectRange(c.want)
+	}
+}
+
 func TestFailingRangeIsTriedLessOften(t *testing.T) {
-	x := newTable(t, harness.Postgres(t), countedTable+`;
-		create function refuse() returns trigger language plpgsql as $$ begin
-			assert current_query() not like '%by range%';
-			return new;
-		end $$;
-		create trigger refuses before update on "Outbox events" for each row execute function refuse()`, checkpoint.Mark)
+	x := newTable(t, harness.Postgres(t), countedTable, checkpoint.Mark)
+	x.exec(x.settler.conn, "set test.refuses = on")
 
 	all := names(20)
 	x.withRanges(checkpoint.Mark, all...)
@@ -198,7 +228,7 @@ func TestFailingRangeIsTriedLessOften(t *testing.T) {
 	}
 	x.expectTried(4) // batches 1, 2, 4 and 8
 
-	x.exec(x.app, `drop trigger refuses on "Outbox events"`)
+	x.exec(x.settler.conn, "set test.refuses = off")
 	for _, name := range all[15:] {
 		x.expect([]string{name}, Touched)
 	}
@@ -214,12 +244,10 @@ func TestRangeScansTheIndexOfIDs(t *testing.T) {
 			x.insert(x.app, "a")
 			x.setRole(`select, update ("sent at")`)
 			x.expect([]string{"a"}, Touched)
-			if x.settler.ranges.backoff != 0 {
-				t.Errorf("the range statement has failed on:\n%s", ddl)
-			}
+			x.expectRange(true)
 
 			plan := x.explain("%/* by range */%", `1, 1, '\x01', array[]::uuid[], 1`)
-			scans := strings.Count(plan, "Index Scan")
+			scans := strings.Count(plan, "Index Scan") - strings.Count(plan, "pg_trigger_tgrelid")
 			if scans < 2 || strings.Count(plan, "Index Cond: ((seq >= $1) AND (seq <= $2))") != scans || strings.Contains(plan, "Seq Scan") {
 				t.Errorf("the plan reads more than the range:\n%s", plan)
 			}
