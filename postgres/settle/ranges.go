@@ -24,7 +24,7 @@ import (
 // every other outcome to the general statement.
 
 const (
-	// MinRangeRows is the usual value of Target.MinRangeRows. With fewer rows, a failed attempt costs more than a successful one saves.
+	// MinRangeRows is the usual value of Target.MinRangeRows. Smaller batches mean that there is no backlog to speed up.
 	MinRangeRows = 256
 
 	maxRangeSpread  = 4  // ids in the range per row of the batch, because the scan also reads the other rows
