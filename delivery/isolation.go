@@ -15,7 +15,7 @@ type Isolation struct {
 	copyRows   int // windows keep copies of this many more rows, and bisect instead of using groupSize
 	rows       map[checkpoint.Row]struct{}
 	groupSize  int     // how many of these rows are resent together
-	firstBatch int     // groupSize after the first rejection; after the second it is 1
+	firstBatch int     // groupSize after the first rejection of more rows than that; otherwise it is 1
 	failed     *Window // the last window that failed
 	cut        bool    // the last bisection ended at bisectionLimit
 }
@@ -32,8 +32,9 @@ func NewIsolation(g Guarantee) *Isolation {
 // Start selects the unacknowledged rows of the failed window for resending in small groups. Call it
 // between sessions, after Kafka has responded to every record.
 func (iso *Isolation) Start() {
+	tokens := iso.failed.Tracker.InFlightTokens()
 	iso.groupSize = 1
-	if !iso.failed.isolating {
+	if !iso.failed.isolating && len(tokens) > iso.firstBatch { // a single group would cost a session, only to be rejected again
 		iso.groupSize = iso.firstBatch
 	}
 
@@ -44,7 +45,7 @@ func (iso *Isolation) Start() {
 	}
 
 	iso.rows = make(map[checkpoint.Row]struct{})
-	for _, token := range iso.failed.Tracker.InFlightTokens() {
+	for _, token := range tokens {
 		iso.rows[iso.failed.Tracker.Row(token)] = struct{}{}
 	}
 	iso.failed = nil

@@ -75,15 +75,20 @@ func TestAcknowledgementDoesNotAllocate(t *testing.T) {
 	}
 }
 
+// inPairs is exactly-once with groups of two rows.
+type inPairs struct{ ExactlyOnce }
+
+func (inPairs) IsolationBatch() int { return 2 }
+
 // Isolation narrows a rejected batch down to the poison row.
 func TestIsolationFindsRejectedRow(t *testing.T) {
 	for name, test := range map[string]struct {
 		guarantee Guarantee
 		want      [][]int64
 	}{
-		"at-least-once": {AtLeastOnce{}, [][]int64{{1, 2, 3, 4, 5}, {1}, {2}, {3}}},
-		// The first round retries rows in groups.
-		"exactly-once": {ExactlyOnce{}, [][]int64{{1, 2, 3, 4, 5}, {1, 2, 3, 4, 5}, {1}, {2}, {3}}},
+		"at-least-once":                {AtLeastOnce{}, [][]int64{{1, 2, 3, 4, 5}, {1}, {2}, {3}}},
+		"exactly-once, one group":      {ExactlyOnce{}, [][]int64{{1, 2, 3, 4, 5}, {1}, {2}, {3}}},
+		"exactly-once, several groups": {inPairs{}, [][]int64{{1, 2, 3, 4, 5}, {1, 2}, {3, 4}, {1, 2}, {3}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := &broker{poison: 3}
