@@ -10,7 +10,7 @@ import (
 // The order of events depends on log messages of franz-go, which are not part of its API; see sink/logmessages.go.
 const (
 	kafkaClientModule = "github.com/twmb/franz-go"
-	testedKafkaClient = "v1.22.5"
+	testedKafkaClient = "v1.22.6"
 )
 
 const unknownVersion = "unknown"
