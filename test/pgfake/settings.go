@@ -50,7 +50,8 @@ func (s *Server) handleSettings() {
 
 	// No simulated first start is abandoned, so the trial is not stored.
 	none := func(*Call) ([][]any, error) { return nil, nil }
-	s.Handle(Statement{Match: Tagged("trial-read"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"idle", pgtype.Int8OID}}, Run: none})
+	trial := []Column{{"idle", pgtype.Int8OID}, {"snapshot", pgtype.TextOID}}
+	s.Handle(Statement{Match: Tagged("trial-read"), Params: []uint32{pgtype.TextOID}, Columns: trial, Run: none})
 	s.Handle(Statement{Match: Tagged("trial-write"), Params: []uint32{pgtype.TextOID}, Run: none})
 	s.Handle(Statement{Match: Tagged("overtaken"), Columns: []Column{{"rows", pgtype.Int8OID}}, Run: func(*Call) ([][]any, error) {
 		return [][]any{{int64(0)}}, nil
