@@ -2,6 +2,7 @@ package state
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -14,35 +15,49 @@ import (
 
 // Trial is the time from a shard's first start until any shard of the table has published an event.
 type Trial struct {
-	Open bool
-	Idle time.Duration // since a relay last renewed it, by the server's clock
+	Open bool          `json:"-"`
+	Idle time.Duration `json:"-"` // since a relay last renewed it, by the server's clock
+
+	Keep        bool `json:"keep,omitempty"`         // it began with RELAY_AFTER_PUBLISH=keep, so the existing rows are still pending
+	CheckTopics bool `json:"check_topics,omitempty"` // the default topics of another publisher's rows have yet to be looked up
 }
 
 // QueueTrial reads the Trial. It is zero if walrelay_state is unavailable, or if an earlier release made the first start.
 func (t Table) QueueTrial(ctx context.Context, b *postgres.Batch) func() (Trial, error) {
 	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:trial-read */
-SELECT extract(epoch FROM now() - updated_at)::bigint FROM %[1]s s WHERE outbox = $1 AND shard = %[2]d AND NOT EXISTS (
+SELECT extract(epoch FROM now() - updated_at)::bigint, snapshot FROM %[1]s s WHERE outbox = $1 AND shard = %[2]d AND NOT EXISTS (
   SELECT FROM %[1]s ended WHERE (ended.shard, ended.table_oid, ended.system_id) = (s.shard, s.table_oid, s.system_id) AND ended.snapshot IS NULL)`,
 		t.SQLName(), trialRow), t.Name())
 	return func() (Trial, error) {
 		var seconds int64
-		err := rows.Scan(&seconds)
+		var text []byte
+		err := rows.Scan(&seconds, &text)
 		if errors.Is(err, pgx.ErrNoRows) || postgres.IsUnreadable(err) {
 			return Trial{}, nil
 		}
 		if err != nil {
 			return Trial{}, fmt.Errorf("read %s: %w", t.SQLName(), err)
 		}
-		return Trial{Open: true, Idle: time.Duration(seconds) * time.Second}, nil
+
+		trial := Trial{Open: true, Idle: time.Duration(seconds) * time.Second}
+		if err := json.Unmarshal(text, &trial); err != nil {
+			return Trial{}, fmt.Errorf("read the first start from %s: %w", t.SQLName(), err)
+		}
+		return trial, nil
 	}
 }
 
-// BeginTrial opens the Trial, and reports whether it has stored that.
-func (t Table) BeginTrial(ctx context.Context, conn *pgx.Conn, info table.Info) (open bool, err error) {
+// WriteTrial opens or replaces the Trial, and reports whether it has stored that.
+func (t Table) WriteTrial(ctx context.Context, conn *pgx.Conn, info table.Info, trial Trial) (open bool, err error) {
+	text, err := json.Marshal(trial)
+	if err != nil {
+		return false, err
+	}
+
 	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:trial-write */
-INSERT INTO %s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, %d, %d, system_identifier, 'nothing published' FROM pg_control_system()%s
+INSERT INTO %s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, %d, %d, system_identifier, %s FROM pg_control_system()%s
 ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = excluded.snapshot, updated_at = now()`,
-		t.SQLName(), trialRow, info.TableOID, t.outbox.GuardSQL("WHERE")), t.Name())
+		t.SQLName(), trialRow, info.TableOID, postgres.Literal(string(text)), t.outbox.GuardSQL("WHERE")), t.Name())
 	if err != nil {
 		return false, fmt.Errorf("write %s: %w", t.SQLName(), err)
 	}

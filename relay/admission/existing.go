@@ -34,14 +34,9 @@ const (
 	maxAutoRows = 10_000
 )
 
-// applyExisting makes the refusals of the first start, and then applies RELAY_EXISTING_ROWS. It examines the rows before it
-// asks Kafka, so that the events that are written meanwhile are neither counted nor skipped.
-func (o Options) applyExisting(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	checkTopics := func() error { return o.checkTopics(ctx, conn, info) }
-	if o.Existing == SkipRows {
-		return skipPending(ctx, conn, o.Outbox, info, o.Log, checkTopics)
-	}
-
+// checkPublishing makes the refusals of a first start that publishes the existing rows. It examines the rows before it
+// asks Kafka, so that the events that are written meanwhile are not counted.
+func (o Options) checkPublishing(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	b, err := o.readBacklog(ctx, conn, info)
 	if err != nil {
 		return err
@@ -52,7 +47,7 @@ func (o Options) applyExisting(ctx context.Context, conn *pgx.Conn, info table.I
 			return err
 		}
 	}
-	if err := checkTopics(); err != nil {
+	if err := o.checkTopics(ctx, conn, info); err != nil {
 		return err
 	}
 
@@ -62,7 +57,7 @@ func (o Options) applyExisting(ctx context.Context, conn *pgx.Conn, info table.I
 
 // checkAbandoned repeats the refusals of RELAY_EXISTING_ROWS=auto, because another publisher may have gone on since the
 // trial. It does not skip again, because the rows may as well be events that nobody has sent.
-func (o Options) checkAbandoned(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+func (o Options) checkAbandoned(ctx context.Context, conn *pgx.Conn, info table.Info, history string) error {
 	if o.Existing == PublishRows || o.Outbox.AfterPublish == checkpoint.Keep {
 		return nil
 	}
@@ -72,7 +67,7 @@ func (o Options) checkAbandoned(ctx context.Context, conn *pgx.Conn, info table.
 		return err
 	}
 
-	b.history = "no relay has published it, or run in the last hour"
+	b.history = history
 	b.skip = "skip them with this statement, because RELAY_EXISTING_ROWS=skip applies only once:" + o.skipSQL(info, "")
 	err = o.checkBacklog(ctx, conn, info, b)
 	if refusal, refused := errors.AsType[*postgres.FatalError](err); refused {
@@ -279,8 +274,8 @@ func indexedOrderSQL(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info 
 
 // skipPending marks all pending rows as published without publishing them. It reads their ids from
 // one snapshot on a second connection and updates them in batches, so rows that commit meanwhile
-// are not skipped, whatever their ids. It calls check after it has taken the snapshot, and marks nothing if that fails.
-func skipPending(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, log *slog.Logger, check func() error) error {
+// are not skipped, whatever their ids.
+func skipPending(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, log *slog.Logger) error {
 	if err := o.CheckSkippable(info); err != nil {
 		return err
 	}
@@ -297,16 +292,10 @@ func skipPending(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info tabl
 	write := fmt.Sprintf("/* walrelay:skip */ UPDATE %s SET %s WHERE %s AND %s",
 		o.Table.SQL(), info.MarkSQL(), info.Model.IDInSQL(id, "$1::text[]::"+info.Model.IDArrayType()), pending+o.GuardSQL("AND"))
 	var skipped int64
-	var refusal error
 	lastLog := time.Now()
 	err = pgx.BeginTxFunc(ctx, reader, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, read); err != nil {
 			return err
-		}
-
-		refusal = check()
-		if refusal != nil {
-			return nil
 		}
 
 		for {
@@ -332,9 +321,6 @@ func skipPending(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info tabl
 	})
 	if err != nil {
 		return fmt.Errorf("mark existing rows: %w", err)
-	}
-	if refusal != nil {
-		return refusal
 	}
 
 	log.Warn("existing rows were skipped: they are marked as published but were not sent to Kafka", "rows", skipped)

@@ -82,7 +82,7 @@ func TestSkippingExistingRows(t *testing.T) {
 		_, err = tx.Exec(t.Context(), change)
 		storetest.Must(t, err)
 
-		if err := skipPending(t.Context(), r.Conn, &o, r.Info, slog.New(slog.DiscardHandler), func() error { return nil }); err != nil {
+		if err := skipPending(t.Context(), r.Conn, &o, r.Info, slog.New(slog.DiscardHandler)); err != nil {
 			return err
 		}
 		return tx.Commit(t.Context())

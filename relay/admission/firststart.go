@@ -18,18 +18,23 @@ import (
 
 // The first start takes these steps, so that no wait turns new events into existing rows:
 //
-//  1. It makes its refusals. Nothing is stored yet.
+//  1. If it would publish the existing rows, it makes its refusals. Nothing is stored yet.
 //  2. It applies RELAY_EXISTING_ROWS, and stores the phase. A session that streams also creates the slot.
-//  3. It compares the partitioner, which can wait for Kafka or an operator, and then stores the settings.
+//  3. With skip or keep, it looks up the default topics only now, because a later step 2 would skip the events written meanwhile.
+//     It compares the partitioner, which can wait for Kafka or an operator, and then stores the settings.
 //
-// Until an event is published, the start is a state.Trial, which running relays renew.
+// Until an event is published, the start is a state.Trial, which running relays renew. With keep, it ends with step 3.
 
 // trialTimeout is how long no relay must have run before a trial counts as abandoned.
 const trialTimeout = time.Hour
 
-func isAbandoned(trial state.Trial) bool { return trial.Open && trial.Idle > trialTimeout }
+const abandonedHistory = "no relay has published it, or run in the last hour"
 
-// beginStart runs at the end of Ensure. It makes the refusal of step 1 for a stream that will not apply RELAY_EXISTING_ROWS.
+func isAbandoned(trial state.Trial) bool {
+	return trial.Open && !trial.Keep && trial.Idle > trialTimeout
+}
+
+// beginStart runs at the end of Ensure. It prepares the first start of a stream that will not call ApplyExisting.
 func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info, trial state.Trial) error {
 	if trial.Open && t.Settings.admitted.Converted { // an earlier release neither renews a trial nor ends it when it publishes
 		if _, err := state.For(t.Outbox).RenewTrial(ctx, conn, true); err != nil {
@@ -38,30 +43,78 @@ func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info
 		trial = state.Trial{}
 	}
 
+	t.trial = trial
 	t.abandoned = isAbandoned(trial) && !t.InTrial.Load()
-	t.InTrial.Store(trial.Open && !t.abandoned)
+	t.InTrial.Store(trial.Open && !trial.Keep && !t.abandoned)
 
-	streamsAtOnce := !t.Relay.Polls() && (t.known.Slot || t.Outbox.AfterPublish == checkpoint.Keep)
-	if !t.Gate.unstored || !streamsAtOnce {
+	keeps := t.Outbox.AfterPublish == checkpoint.Keep
+	streamsAtOnce := !t.Relay.Polls() && (t.known.Slot || keeps)
+	if !t.Gate.unstored || (!streamsAtOnce && !trial.Keep) {
 		return nil
 	}
 
 	stored, err := state.For(t.Outbox).Read(ctx, conn, info)
-	if err != nil || stored.Phase != state.Unknown {
+	switch {
+	case err != nil:
+		return err
+	case stored.Phase == state.Streaming && trial.Keep && !keeps:
+		return t.restartWithoutKeep(ctx, conn, info)
+	case stored.Phase != state.Unknown || !streamsAtOnce:
+		return nil
+	case !t.known.Slot:
+		return t.writeTrial(ctx, conn, info, state.Trial{Keep: true, CheckTopics: true})
+	}
+
+	// The slot already holds the new events, so nothing needs to be stored before a refusal or a wait.
+	if err := t.checkTopics(ctx, conn, info); err != nil {
 		return err
 	}
-	return t.checkTopics(ctx, conn, info)
+	return t.Settings.checkFirstStart(ctx, conn, info)
+}
+
+// restartWithoutKeep applies RELAY_EXISTING_ROWS to the rows that a first start with keep has left pending before it published anything.
+func (t *Tables) restartWithoutKeep(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	next := state.Trial{CheckTopics: t.trial.CheckTopics}
+	if t.Existing == SkipRows && t.Streams { // the stream still sends the rows that were written since, although they are marked
+		if err := skipPending(ctx, conn, t.Outbox, info, t.Log); err != nil {
+			return err
+		}
+		return t.writeTrial(ctx, conn, info, next)
+	}
+
+	if err := t.checkAbandoned(ctx, conn, info, "no relay has published it"); err != nil {
+		return err
+	}
+	if err := state.For(t.Outbox).WriteState(ctx, conn.PgConn(), info, state.State{Phase: state.Polling}); err != nil { // the old rows come first
+		return err
+	}
+	return t.writeTrial(ctx, conn, info, next)
 }
 
 // ApplyExisting applies RELAY_EXISTING_ROWS at the first start. The caller holds the advisory lock, and then stores a phase.
 func (t *Tables) ApplyExisting(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	if err := t.applyExisting(ctx, conn, info); err != nil {
-		return err
+	if t.Existing != SkipRows {
+		if err := t.checkPublishing(ctx, conn, info); err != nil {
+			return err
+		}
+		return t.writeTrial(ctx, conn, info, state.Trial{})
 	}
 
-	open, err := state.For(t.Outbox).BeginTrial(ctx, conn, info)
+	inherited, err := t.inheritedTopics(ctx, conn, info) // the skipped rows will look like another publisher's
+	if err != nil {
+		return err
+	}
+	if err := skipPending(ctx, conn, t.Outbox, info, t.Log); err != nil {
+		return err
+	}
+	return t.writeTrial(ctx, conn, info, state.Trial{CheckTopics: len(inherited) > 0})
+}
+
+func (t *Tables) writeTrial(ctx context.Context, conn *pgx.Conn, info table.Info, trial state.Trial) error {
+	open, err := state.For(t.Outbox).WriteTrial(ctx, conn, info, trial)
+	t.trial = trial
 	t.abandoned = false
-	t.InTrial.Store(open)
+	t.InTrial.Store(open && !trial.Keep)
 	return err
 }
 
@@ -84,23 +137,50 @@ func (t *Tables) StartPolling(ctx context.Context, conn *pgx.Conn, info table.In
 	return stored, t.FinishStart(ctx, conn, info)
 }
 
-// FinishStart takes step 3 unless settings are stored, and refuses an abandoned trial. A session must call it before it publishes.
+// FinishStart takes what remains of step 3, and refuses an abandoned trial. A session must call it before it publishes.
 func (t *Tables) FinishStart(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	if t.abandoned {
-		if err := t.checkAbandoned(ctx, conn, info); err != nil {
+		if err := t.checkAbandoned(ctx, conn, info, abandonedHistory); err != nil {
 			return err
 		}
 		t.abandoned = false
 		t.InTrial.Store(true)
 	}
 
-	if !t.Gate.unstored {
+	if t.trial.CheckTopics {
+		err := t.checkTopics(ctx, conn, info)
+		if refusal, refused := errors.AsType[*postgres.FatalError](err); refused {
+			refusal.Remedy += "; the relay then publishes the events that were written since its first start"
+			if !t.Relay.Polls() {
+				refusal.Remedy += ", for which its slot retains WAL"
+			}
+		}
+		if err != nil {
+			return err
+		}
+		if err := t.writeTrial(ctx, conn, info, state.Trial{Keep: t.trial.Keep}); err != nil {
+			return err
+		}
+	}
+
+	if t.Gate.unstored {
+		err := t.Settings.checkFirstStart(ctx, conn, info)
+		needsSlot := t.Outbox.AfterPublish == checkpoint.Keep && t.Relay.Polls() // logical messages and deleted rows are lost until it exists
+		if needsSlot && errors.As(err, new(KafkaError)) {
+			t.Log.Info("the partitioner was not compared with the existing records", "error", err)
+		} else if err != nil {
+			return err
+		}
+		if err := t.storeFirstSettings(ctx, conn, info); err != nil {
+			return err
+		}
+	}
+
+	if !t.trial.Keep {
 		return nil
 	}
-	if err := t.Settings.checkFirstStart(ctx, conn, info); err != nil {
-		return err
-	}
-	return t.storeFirstSettings(ctx, conn, info)
+	_, err := state.For(t.Outbox).RenewTrial(ctx, conn, true) // the settings now record keep
+	return err
 }
 
 // StartPaused takes step 3 ahead of step 2 if the relay is paused, unless it would wait. A relay that waits would
@@ -143,7 +223,7 @@ func (t *Tables) storeFirstSettings(ctx context.Context, conn *pgx.Conn, info ta
 	return nil
 }
 
-// CheckFirstStart reports whether the first start is still to come or its trial was abandoned, and returns the error with
+// CheckFirstStart reports whether the first start is still to come, unfinished or abandoned, and returns the error with
 // which the relay would refuse to start now. It changes no row of the outbox, and logs nothing.
 func (o Options) CheckFirstStart(ctx context.Context, conn *pgx.Conn, info table.Info) (firstStart bool, err error) {
 	stored, why, err := state.For(o.Outbox).ReadState(ctx, conn, info)
@@ -155,7 +235,7 @@ func (o Options) CheckFirstStart(ctx context.Context, conn *pgx.Conn, info table
 	}
 
 	trial, err := state.For(o.Outbox).QueueTrial(ctx, postgres.NewBatch(conn))()
-	if err != nil || !isAbandoned(trial) {
+	if err != nil || (!isAbandoned(trial) && !trial.CheckTopics) {
 		return false, err
 	}
 
@@ -165,7 +245,15 @@ func (o Options) CheckFirstStart(ctx context.Context, conn *pgx.Conn, info table
 	}
 
 	o.Log = slog.New(slog.DiscardHandler)
-	return true, o.checkAbandoned(ctx, conn, info)
+	if isAbandoned(trial) {
+		if err := o.checkAbandoned(ctx, conn, info, abandonedHistory); err != nil {
+			return true, err
+		}
+	}
+	if trial.CheckTopics {
+		return true, o.checkTopics(ctx, conn, info)
+	}
+	return true, nil
 }
 
 // CheckExisting is CheckFirstStart for a table that is known to have had no relay.
@@ -174,7 +262,7 @@ func (o Options) CheckExisting(ctx context.Context, conn *pgx.Conn, info table.I
 	switch {
 	case o.Outbox.AfterPublish == checkpoint.Keep, o.Existing == PublishRows:
 	case o.Existing == AutoRows:
-		return o.applyExisting(ctx, conn, info)
+		return o.checkPublishing(ctx, conn, info)
 	default:
 		if err := o.Outbox.CheckSkippable(info); err != nil {
 			return err

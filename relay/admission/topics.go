@@ -9,7 +9,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/state"
@@ -27,25 +26,37 @@ const (
 	shownTopics = 3
 )
 
-// checkTopics refuses a first start that would create default topics for events that another publisher has sent elsewhere.
-// It passes unless Kafka answers promptly.
-func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+// inheritedTopics returns the default topics of the newest marked rows, unless a setting names topics.
+func (o Options) inheritedTopics(ctx context.Context, conn *pgx.Conn, info table.Info) (topics []string, err error) {
 	p := o.Partitioner
 	chosen := o.Outbox.Choices
 	isSet := func(name string) bool { return chosen.Variables[name] != "" }
 	if slices.Contains(chosen.Explicit, "ROUTER_TOPIC") || slices.ContainsFunc([]string{"ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME"}, isSet) {
-		return nil
+		return nil, nil
 	}
 
-	var topics []string
+	if o.Outbox.MessagePrefix != "" { // a refusal can precede the slot, until which logical messages are lost
+		return nil, nil
+	}
+	if o.Existing == SkipRows && !o.Outbox.Shard.Whole() { // the marks may be those of another shard's skip
+		return nil, nil
+	}
+
 	search := func(list string) string {
 		return fmt.Sprintf("SELECT * FROM (%s) l WHERE marked LIMIT %d", o.Outbox.RecentRowsSQL(info, list, historyDepth, historyPages), historyRows)
 	}
-	err := sampleRows(ctx, conn, o.Outbox, info, o.Outbox.MarkedSQL(info), search, func(ev *outbox.Event, _ bool) {
+	err = sampleRows(ctx, conn, o.Outbox, info, o.Outbox.MarkedSQL(info), search, func(ev *outbox.Event, _ bool) {
 		if ev != nil && ev.Topic == nil {
 			topics = p.addTopic(topics, p.Routes.Known(ev))
 		}
 	})
+	return topics, err
+}
+
+// checkTopics refuses a first start that would create default topics for events that another publisher has sent elsewhere.
+// It passes unless Kafka answers promptly.
+func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	topics, err := o.inheritedTopics(ctx, conn, info)
 	if err != nil || len(topics) == 0 {
 		return err
 	}
@@ -53,7 +64,7 @@ func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Inf
 	limited, done := context.WithTimeout(ctx, topicsLimit)
 	defer done()
 
-	missing, err := keysample.Missing(limited, p.Kafka, p.KafkaOpts, topics)
+	missing, err := keysample.Missing(limited, o.Partitioner.Kafka, o.Partitioner.KafkaOpts, topics)
 	if err != nil {
 		o.Log.Info("the topics of the published rows were not looked up", "error", err)
 		return ctx.Err()
@@ -62,20 +73,16 @@ func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Inf
 		return nil
 	}
 
-	// A slot and some of the default topics show that the marks are the relay's own, and that walrelay_state was emptied.
+	// A slot without a phase and some of the default topics show that the marks are the relay's own, and that walrelay_state was emptied.
 	if len(missing) < len(topics) {
-		if own, err := state.For(o.Outbox).ReadOwnTables(ctx, conn); err != nil || own.Slot {
+		own, err := state.For(o.Outbox).ReadOwnTables(ctx, conn)
+		if err != nil {
 			return err
 		}
-	}
-	return o.missingTopicsError(missing)
-}
-
-func (o Options) missingTopicsError(missing []string) error {
-	remedy := "set ROUTER_TOPIC to the topics that the consumers read; or, to use the default topics, set ROUTER_TOPIC=" + o.Outbox.Choices.Value("ROUTER_TOPIC")
-	keepSkips := o.Outbox.AfterPublish == checkpoint.Keep && o.Existing != PublishRows
-	if o.Existing == SkipRows || keepSkips {
-		remedy = "keep the other publisher running, because the first start also skips the rows that are written until it succeeds; " + remedy
+		stored, _, err := state.For(o.Outbox).ReadState(ctx, conn, info)
+		if err != nil || (own.Slot && stored.Phase == state.Unknown) {
+			return err
+		}
 	}
 
 	if more := len(missing) - shownTopics; more > 0 {
@@ -84,6 +91,6 @@ func (o Options) missingTopicsError(missing []string) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("another publisher has marked rows of table %s, but Kafka lacks their default topics (%s), so consumers may not get the relay's events",
 			o.Outbox.Table, strings.Join(missing, ", ")),
-		Remedy: remedy,
+		Remedy: "set ROUTER_TOPIC to the topics that the consumers read; or, to use the default topics, set ROUTER_TOPIC=" + o.Outbox.Choices.Value("ROUTER_TOPIC"),
 	}
 }

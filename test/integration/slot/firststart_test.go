@@ -208,6 +208,21 @@ func TestFirstStartWhileKafkaIsDown(t *testing.T) {
 	}
 }
 
+// With keep, the logical messages and the deleted rows are lost until a slot exists.
+func TestKeepCreatesItsSlotWhileKafkaIsDown(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal RELAY_EXISTING_ROWS=publish")
+	to.insert(1, "now()", "now()")
+	to.write(2)
+	to.broker.ControlKey(int16(kmsg.Metadata), func(kmsg.Request) (kmsg.Response, error, bool) {
+		to.broker.KeepControl()
+		return nil, io.EOF, true
+	})
+
+	to.Relay(t)
+	to.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()")
+}
+
 func TestSlowSampleDoesNotStopTheFirstStart(t *testing.T) {
 	t.Parallel()
 	to := newTakeover(t, sink.Murmur2, "")
@@ -302,7 +317,7 @@ func TestTrialIsNotAbandoned(t *testing.T) {
 
 func TestFirstStartAsksForTheEarlierPublishersTopics(t *testing.T) {
 	t.Parallel()
-	for _, settings := range []string{"", "RELAY_EXISTING_ROWS=skip", "RELAY_EXISTING_ROWS=publish RELAY_MODE=wal", "RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal"} {
+	for _, settings := range []string{"", "RELAY_EXISTING_ROWS=publish RELAY_MODE=wal"} {
 		t.Run(settings, func(t *testing.T) {
 			t.Parallel()
 			to := newTakeover(t, sink.Murmur2, settings+" ROUTER_TOPIC=")
@@ -310,11 +325,7 @@ func TestFirstStartAsksForTheEarlierPublishersTopics(t *testing.T) {
 			to.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', 'b', 'paid' FROM generate_series(1, 200)")
 
 			to.expectDoctorFails("set ROUTER_TOPIC")
-			refusal := to.refusal("another publisher has marked rows", "("+to.Service+".order.created)", "set ROUTER_TOPIC={service}.{aggregate}.{event}")
-			skips := strings.Contains(settings, "skip") || strings.Contains(settings, "keep")
-			if strings.Contains(refusal, "also skips") != skips {
-				t.Errorf("only a start that skips rows must warn of it: %s", refusal)
-			}
+			to.refusal("another publisher has marked rows", "("+to.Service+".order.created)", "set ROUTER_TOPIC={service}.{aggregate}.{event}")
 
 			left := to.DB.Text(t, "SELECT (SELECT count(*) FROM walrelay_state) || ' ' || count(*) FROM outbox WHERE published_at IS NULL")
 			if left != "0 200" {
@@ -327,18 +338,62 @@ func TestFirstStartAsksForTheEarlierPublishersTopics(t *testing.T) {
 	}
 }
 
+func TestEventsSurviveTheRefusalOfDefaultTopics(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{"RELAY_EXISTING_ROWS=skip", "RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal"} {
+		t.Run(settings, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.Murmur2, settings+" ROUTER_TOPIC=")
+			to.insert(1, "now()", "now()")
+			to.write(2)
+			to.refusal("set ROUTER_TOPIC")
+			to.write(3)
+			to.expectDoctorFails("set ROUTER_TOPIC")
+			to.refusal("set ROUTER_TOPIC")
+
+			to.set("ROUTER_TOPIC=orders")
+			to.Relay(t).Ready(t)
+			to.write(4)
+			to.expectPublished("3", "4")
+		})
+	}
+}
+
+func TestFirstStartWithKeepWaitsAndIsRestartedWithoutIt(t *testing.T) {
+	t.Parallel()
+	for existing, want := range map[string][]string{"skip": {"2", "3"}, "auto": {"1", "2", "3"}} {
+		t.Run(existing, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.CRC32, "RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal")
+			to.write(1)
+			waiting := to.Relay(t)
+			waiting.Await(t, "KAFKA_PARTITIONER=crc32")
+			to.write(2)
+			waiting.Stop(t)
+
+			to.set("RELAY_AFTER_PUBLISH=mark RELAY_MODE=auto KAFKA_PARTITIONER=crc32 RELAY_EXISTING_ROWS=" + existing)
+			to.Relay(t).Ready(t)
+			to.write(3)
+			to.expectPublished(want...)
+			to.Settled(t)
+		})
+	}
+}
+
 func TestFirstStartNeedsNoTopic(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ settings, sql string }{
 		"the default topic exists": {settings: "ROUTER_FORMAT=debezium"},
 		"the rows name topics":     {sql: "ALTER TABLE outbox ADD IF NOT EXISTS topic text; UPDATE outbox SET topic = 'gone'"},
 		"a map names topics":       {settings: "ROUTER_TOPIC_MAP=Invoice=invoices"},
+		"only skip has marked":     {"RELAY_EXISTING_ROWS=skip", "UPDATE outbox SET published_at = NULL"},
+		"only a slot has messages": {settings: "REPLICATION_MESSAGE_PREFIX=outbox RELAY_MODE=wal RELAY_AFTER_PUBLISH=keep RELAY_KEEP_DEAD_LETTERS=true"},
 		"the rows are drafts": {
 			"OUTBOX_PENDING=status=NEW,published_at", "ALTER TABLE outbox ADD status text DEFAULT 'DRAFT'; UPDATE outbox SET published_at = NULL"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			to := newTakeover(t, sink.Murmur2, c.settings+" ROUTER_TOPIC= RELAY_MODE=polling")
+			to := newTakeover(t, sink.Murmur2, "ROUTER_TOPIC= RELAY_MODE=polling "+c.settings)
 			if err := to.broker.CreateTopic("outbox.event.Order", 1, nil); err != nil {
 				t.Fatal(err)
 			}
@@ -347,6 +402,14 @@ func TestFirstStartNeedsNoTopic(t *testing.T) {
 			to.Relay(t).Ready(t)
 		})
 	}
+}
+
+// Each shard can see the marks of the other's skip.
+func TestShardsThatSkipNeedNoTopic(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "ROUTER_TOPIC= RELAY_MODE=polling RELAY_EXISTING_ROWS=skip RELAY_SHARDS=2")
+	to.insert(1, "now()", "now()")
+	to.Binary(t).Ready(t)
 }
 
 func TestFirstStartNeedsNoTopicForFilteredRows(t *testing.T) {
