@@ -96,7 +96,9 @@ func load(environ, optional []string, unknown Problems, warnings []string) (cfg 
 
 	cfg.Kafka = cfg.Kafka.ResolveSchemes()
 	problems = append(problems, validate(&cfg)...)
-	problems = slices.Concat(problems, checkLiterals(environ), unknown)
+	literals, comments := checkLiterals(cfg, environ)
+	problems = slices.Concat(problems, literals, unknown)
+	warnings = append(warnings, comments...)
 	if len(problems) > 0 {
 		return cfg, warnings, redactPasswords(problems, vars)
 	}

@@ -6,6 +6,9 @@ import (
 	"strings"
 
 	"github.com/caarlos0/env/v11"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
 )
 
 var (
@@ -20,21 +23,30 @@ var (
 
 // checkLiterals finds comments and wildcards that would be taken literally: Docker and systemd keep
 // a trailing comment as part of the value. Secrets, and values that arrive in quotes, are exempt.
-func checkLiterals(environ []string) (problems Problems) {
+//
+// With skip or keep, a refused first start would skip the events that are written until the next one. A comment is then
+// refused only in the variables that shape events and rows.
+func checkLiterals(cfg Config, environ []string) (problems Problems, warnings []string) {
+	skips := cfg.Relay.ExistingRows == relay.SkipRows || cfg.Relay.AfterPublish == checkpoint.Keep
 	raw := env.ToMap(environ)
 	for _, s := range Settings() {
 		value := strings.TrimSpace(raw[s.Name])
 		switch {
 		case s.Secret || !strings.EqualFold(s.normalise(value), value):
 		case hasComment(s.Name, value):
-			problems = append(problems, fmt.Errorf("%s ends in a # comment, which Docker and systemd keep as part of the value: "+
-				"move it to its own line (if the # belongs to the value, include single quotes in the value)", s.Name))
+			problem := fmt.Errorf("%s ends in a # comment, which Docker and systemd keep as part of the value: "+
+				"move it to its own line (if the # belongs to the value, include single quotes in the value)", s.Name)
+			if !skips || strings.HasPrefix(s.Name, "OUTBOX_") || strings.HasPrefix(s.Name, "ROUTER_") {
+				problems = append(problems, problem)
+			} else {
+				warnings = append(warnings, problem.Error())
+			}
 		case s.Name == "OUTBOX_TABLE" && wildcard.MatchString(value):
 			problems = append(problems, fmt.Errorf("%s: %q looks like a pattern, but a relay serves one table: write schema.table, or use OUTBOX_TABLES "+
 				"for several (if the table really has this name, include single quotes in the value)", s.Name, value))
 		}
 	}
-	return problems
+	return problems, warnings
 }
 
 func hasComment(name, value string) bool {

@@ -30,8 +30,19 @@ func TestCommentInAValueIsRefused(t *testing.T) {
 		`OUTBOX_PENDING=status="on # hold"`, "ROUTER_HEADERS='channel=a # b'", `OUTBOX_PENDING=status = NEW|"on # hold"`, "ROUTER_HEADERS=ref=Order #{id}",
 		"ROUTER_TOPIC_REGEX=(.*) # (.*)", "OUTBOX_COLUMN_AGGREGATE_ID='Order #'", "KAFKA_SASL_USERNAME=#relay",
 	} {
-		if problems := checkLiterals([]string{variable}); len(problems) > 0 {
+		if problems, _ := checkLiterals(Config{}, []string{variable}); len(problems) > 0 {
 			t.Errorf("%s: got %v", variable, problems)
+		}
+	}
+}
+
+func TestHarmlessCommentDoesNotDelayAStartThatSkips(t *testing.T) {
+	for _, skips := range []string{"RELAY_EXISTING_ROWS=skip", "RELAY_AFTER_PUBLISH=keep"} {
+		for variable, starts := range map[string]bool{"KAFKA_CLIENT_ID=relay # quota": true, "ROUTER_SERVICE= # the default": false} {
+			_, warnings, err := Load(minimalEnv(skips, "RELAY_MODE=wal", variable))
+			if (err == nil) != starts || strings.Contains(strings.Join(warnings, " "), "# comment") != starts {
+				t.Errorf("%s %s: got %v and %v", skips, variable, warnings, err)
+			}
 		}
 	}
 }
