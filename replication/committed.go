@@ -5,7 +5,6 @@ import (
 	"hash/maphash"
 	"time"
 
-	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/state"
@@ -18,10 +17,6 @@ import (
 const (
 	// maxTypes bounds the memory and the queries if a writer puts an id into the type.
 	maxTypes = 4096
-
-	// doubtedEvents is how many events of a type are compared after a sample that a savepoint may have filled in, or
-	// after a first event whose payload was cleared, which may have been a draft too.
-	doubtedEvents = 1000
 
 	// visibilityWait is how long the first event of a type waits for its transaction to become visible. A commit
 	// that waits for a synchronous standby can take any time, and must not stop a stream that needs no table.
@@ -54,11 +49,11 @@ type typeState struct {
 	checked      bool // an event has matched its row, or had none
 	emptyChecked bool // so has one whose payload looks like a draft
 	undecided    bool // the last comparison has shown neither
-	doubts       int  // how many more events are compared; see doubtedEvents
+	doubted      bool // an event may have been a draft, so all are compared
 }
 
 func (t *typeState) needsComparison(ev *outbox.Event) bool {
-	return !t.checked || t.doubts > 0 || (!t.emptyChecked && looksLikeDraft(ev.Payload))
+	return !t.checked || (!t.emptyChecked && looksLikeDraft(ev.Payload))
 }
 
 // typeChecks is what the process knows about the types. Only the stream goroutine uses it.
@@ -94,7 +89,8 @@ func (s *session) useCommitted(r *streamedRow) error {
 
 	kind := types.stateOf(typeOf(r.event))
 	habit := s.source.habit.get()
-	required := kind.filledIn || (kind == &types.further && habit == state.FillsIn)
+	further := kind == &types.further
+	required := kind.filledIn || kind.doubted || (further && habit == state.FillsIn)
 	stored, found := s.lookup.takeAhead(r.id, s.txn.begin.XID)
 	if !required && (!kind.needsComparison(r.event) || time.Now().Before(types.pausedUntil)) {
 		return nil
@@ -103,14 +99,21 @@ func (s *session) useCommitted(r *streamedRow) error {
 	backlog := s.wire.Behind() || s.source.lifecycle.Clock().Since(s.txn.begin.CommitTime) > backlogAfter
 	if !found {
 		var err error
-		stored, err = s.awaitCommitted(r.id, required, required || kind.undecided || kind.doubts > 0)
+		stored, err = s.awaitCommitted(r, kind, required)
 		if err != nil || stored.unknown {
 			return err
 		}
 	}
 
-	result := stored.classify(r.event, r.fault, circumstances{backlog: backlog, habit: habit, typeFilledIn: required, rowLimit: s.shared.RowLimit})
-	s.noteComparison(kind, r, result)
+	c := circumstances{backlog: backlog, habit: habit, typeComplete: kind.checked && !required, typeFilledIn: kind.filledIn, rowLimit: s.shared.RowLimit}
+	if further { // what one of these types has shown must not expose the others to later edits
+		c.habit = state.InsertsComplete
+		c.typeFilledIn = false
+	}
+
+	result := stored.classify(r.event, r.fault, c)
+	r.compared = true
+	s.noteComparison(kind, r, stored, result)
 	if result == rowFilledIn || result == rowPossiblyFilledIn {
 		r.event = stored.event
 		r.fault = stored.fault
@@ -120,16 +123,11 @@ func (s *session) useCommitted(r *streamedRow) error {
 }
 
 // noteComparison records what the comparison of a streamed row shows about its type and the table.
-func (s *session) noteComparison(kind *typeState, r *streamedRow, result comparison) {
-	kind.doubts = max(kind.doubts-1, 0)
+func (s *session) noteComparison(kind *typeState, r *streamedRow, stored storedRow, result comparison) {
 	kind.undecided = false
 
-	if result == rowCleared && !kind.checked {
-		kind.doubts = doubtedEvents
-	}
-
 	switch result {
-	case rowMatches, rowRemoved, rowCleared:
+	case rowMatches, rowRemoved:
 		kind.checked = true
 		kind.emptyChecked = kind.emptyChecked || looksLikeDraft(r.event.Payload)
 		s.source.types.matched = s.source.types.matched || result == rowMatches
@@ -137,19 +135,21 @@ func (s *session) noteComparison(kind *typeState, r *streamedRow, result compari
 		s.rereadType(kind, r.id.ID())
 	case rowPossiblyFilledIn:
 		kind.undecided = true
-		if s.source.habit.get() == state.HabitUnknown { // a match of another type must not make the table complete
+		kind.doubted = kind.doubted || stored.laterCommand || stored.sameXID
+		if s.source.habit.get() == state.HabitUnknown && !stored.sameXID { // a match of another type must not make the table complete
 			s.source.habit.set(state.FillsIn)
 		}
 	case rowEditedLater:
 		s.source.warnOfEdit(r.id.ID())
 		kind.undecided = true
-	case rowClearedLater:
+	case rowCleared:
 		kind.undecided = true
+		kind.doubted = kind.doubted || stored.sameXID
 	}
 }
 
-// takeSample acts on a sample that differs from its row. A version with another transaction id may be a correction, so
-// the following events of the type decide.
+// takeSample acts on a sample that differs from its row. A version with another transaction id may be a correction, and
+// must not change the table's habit.
 func (s *session) takeSample() {
 	if s.updates.differing.Load() == nil {
 		return
@@ -157,8 +157,8 @@ func (s *session) takeSample() {
 
 	sampled := s.updates.differing.Swap(nil)
 	kind := s.source.types.stateOf(typeOf(&sampled.event))
-	if !sampled.sameXID {
-		kind.doubts = doubtedEvents
+	if !sampled.filledIn {
+		kind.doubted = true
 		return
 	}
 	s.rereadType(kind, sampled.row.ID())
@@ -174,9 +174,8 @@ func (s *session) rereadType(kind *typeState, row string) {
 }
 
 // awaitCommitted reads the row once the table is not locked and the transaction is visible. Unless the row is required, the
-// second wait is limited, and the stream continues if the server refuses the query or its connection. If the table's rows are
-// inserted complete, the first wait is limited too. more means that the following rows will probably be needed.
-func (s *session) awaitCommitted(row checkpoint.Row, required, more bool) (storedRow, error) {
+// second wait is limited, and the stream continues if the server refuses the query or its connection.
+func (s *session) awaitCommitted(r *streamedRow, kind *typeState, required bool) (storedRow, error) {
 	types := &s.source.types
 	began := time.Now()
 	idle := comparedIdle
@@ -186,16 +185,19 @@ func (s *session) awaitCommitted(row checkpoint.Row, required, more bool) (store
 	s.lookup.keepFor(idle)
 
 	read := s.lookup.readCommitted
-	if more {
+	if required || kind.undecided {
 		read = s.lookup.readWithFollowing
 	}
 
 	warned := false
 	for delay := retryMin; ; delay = min(2*delay, retryMax) {
-		stored, err := read(row, s.txn.begin.XID)
+		stored, err := read(r.id, r.event.CreatedAt, s.txn.begin.XID)
 		cause := "its commit is not visible yet, for example because it waits for a synchronous standby"
 		switch {
-		case postgres.IsLockTimeout(err) && (required || s.source.habit.get() != state.InsertsComplete):
+		case postgres.IsLockTimeout(err) && kind.checked && !required: // an empty payload alone is no reason to wait
+			kind.emptyChecked = true
+			return storedRow{unknown: true}, s.resumeReading()
+		case postgres.IsLockTimeout(err):
 			cause = "another transaction has locked the table or one of its partitions"
 		case !required && isRefusal(err):
 			if types.pausedUntil.IsZero() {
@@ -205,7 +207,7 @@ func (s *session) awaitCommitted(row checkpoint.Row, required, more bool) (store
 			s.lookup.close()
 			return storedRow{unknown: true}, s.resumeReading()
 		case err != nil:
-			return stored, fmt.Errorf("compare row %s with the table: %w", row.ID(), err)
+			return stored, fmt.Errorf("compare row %s with the table: %w", r.id.ID(), err)
 		case !stored.unknown, !required && (types.invisible || time.Since(began) >= visibilityWait):
 			types.invisible = stored.unknown
 			return stored, nil
@@ -213,7 +215,7 @@ func (s *session) awaitCommitted(row checkpoint.Row, required, more bool) (store
 
 		if !warned && time.Since(began) >= visibilityWait {
 			warned = true
-			s.log.Warn("the stream waits to read a row that the application may have filled in", "row", row.ID(), "cause", cause)
+			s.log.Warn("the stream waits to read a row that the application may have filled in", "row", r.id.ID(), "cause", cause)
 		}
 
 		due := make(chan struct{})

@@ -17,6 +17,8 @@ type streamedRow struct {
 	fault *decoder.RowError // why event is incomplete, or nil
 	at    outbox.Position
 	id    checkpoint.Row
+
+	compared bool // with the table, so a sample would show nothing new
 }
 
 func (r *streamedRow) isNoEvent() bool {
@@ -236,7 +238,7 @@ func (s *session) publish(r *streamedRow) (err error) {
 
 // observe takes the samples behind the latency metric and the warnings about updated and deleted rows.
 func (s *session) observe(r *streamedRow, token uint64) {
-	if !s.decoder.Outdated() {
+	if !s.decoder.Outdated() && !r.compared {
 		s.updates.sample(r, s.txn.begin.XID)
 	}
 	if s.firstLive.Load() == 0 && s.live() {

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"fmt"
+	"time"
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
@@ -52,13 +53,13 @@ func (l *lookup) takeAhead(row checkpoint.Row, xid uint32) (stored storedRow, fo
 
 // readWithFollowing is like readCommitted. If the previous query could already have returned this row, the stream is
 // lagging, so it also reads the following rows.
-func (l *lookup) readWithFollowing(row checkpoint.Row, xid uint32) (storedRow, error) {
+func (l *lookup) readWithFollowing(row checkpoint.Row, created time.Time, xid uint32) (storedRow, error) {
 	ahead := &l.ahead
 	last := ahead.last
 	ahead.last = nil
 	if last == nil || !last.Sees(xid) || !l.info.HasUniqueKeys() {
 		ahead.events = 0
-		return l.readCommitted(row, xid)
+		return l.readCommitted(row, created, xid)
 	}
 
 	snapshot, found, err := l.readWithSnapshot("following-rows", l.followingSQL(row, min(aheadGrowth*(ahead.events+1), aheadRows)), row)
@@ -89,7 +90,7 @@ func (l *lookup) readWithFollowing(row checkpoint.Row, xid uint32) (storedRow, e
 	stored, cached := l.takeAhead(row, xid)
 	ahead.events = 0
 	if !cached {
-		return l.readCommitted(row, xid)
+		return l.readCommitted(row, created, xid)
 	}
 	ahead.last = snapshot
 	return stored, nil

@@ -2,11 +2,13 @@ package replication
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -37,8 +39,7 @@ type comparison uint8
 const (
 	rowMatches comparison = iota
 	rowRemoved
-	rowCleared          // its payload was cleared before or just after the commit
-	rowClearedLater     // it no longer shows what was committed
+	rowCleared          // its payload was erased, so the streamed one is the event
 	rowEditedLater      // a later transaction has changed it
 	rowPossiblyFilledIn // it is published as a poll would publish it, but says nothing about its type
 	rowFilledIn
@@ -48,6 +49,7 @@ const (
 type circumstances struct {
 	backlog      bool // later transactions have had time to edit the row
 	habit        state.Habit
+	typeComplete bool // an event of the type has matched its row, and none has raised a doubt
 	typeFilledIn bool
 	rowLimit     int // a larger event has no Payload
 }
@@ -64,19 +66,29 @@ func (r storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c c
 
 	empty := !r.large && isEmpty(r.event.Payload)
 	hadContent := !isEmpty(streamed.Payload) || streamed.Size > c.rowLimit
-	becameNull := streamed.Payload != nil && r.event.Payload == nil
-	cleared := empty && (hadContent || (becameNull && c.habit != state.FillsIn)) // there, a draft has become a tombstone
-	switch {
-	case cleared && (r.sameXID || !c.backlog):
-		return rowCleared
-	case cleared:
-		return rowClearedLater
-	case r.sameXID:
+	if r.sameXID {
+		switch {
+		case !empty, c.habit == state.FillsIn: // there, even a payload with content may have been a placeholder
+			return rowFilledIn
+		case hadContent:
+			return rowCleared
+		case r.event.Payload == nil && streamed.Payload != nil: // a service that clears every payload does this too
+			return rowPossiblyFilledIn
+		}
 		return rowFilledIn
+	}
+
+	samePayload := !r.large && sameValue(r.event.Payload, streamed.Payload)
+	completeBacklog := c.backlog && c.habit == state.InsertsComplete
+	switch {
+	case empty && !samePayload:
+		return rowCleared
 	case !r.pending, empty: // an erasure can change the key of an event that has no payload
 		return rowEditedLater
-	case c.backlog && c.habit == state.InsertsComplete:
+	case c.backlog && c.typeComplete, completeBacklog && hadContent && !samePayload:
 		return rowEditedLater
+	case r.laterCommand && completeBacklog: // no content is lost, but a job may have done it
+		return rowPossiblyFilledIn
 	case r.laterCommand:
 		return rowFilledIn
 	case r.commandLost, c.typeFilledIn:
@@ -105,13 +117,27 @@ func (l *lookup) needsSameXID() bool {
 	return model.Keys.ID == model.Keys.SecondaryKey && !model.ReusableIDs() && model.IDArrayType() != "uuid[]"
 }
 
-// readCommitted reads the row that transaction xid has inserted. It finds none if several rows have those keys.
-func (l *lookup) readCommitted(row checkpoint.Row, xid uint32) (stored storedRow, err error) {
+// readCommitted reads the row that transaction xid has inserted. It finds none if several rows have those keys. It first
+// searches the partition for the row's creation time, because a lock on another one blocks a query of the whole table.
+func (l *lookup) readCommitted(row checkpoint.Row, created time.Time, xid uint32) (stored storedRow, err error) {
 	if err := l.prepareReread(); err != nil {
 		return stored, err
 	}
 
-	where := l.matchSQL(row)
+	if l.partitionedBy != "" && created.Year() > 1 && created.Year() < 9999 {
+		// PostgreSQL prunes by ALL, but does not use it for an index scan. A type without a time zone ignores the offset.
+		at := created.In(cmp.Or(l.info.Definition.Zone, time.UTC)).Format("2006-01-02 15:04:05.999999-07:00")
+		stored, err = l.readWhere(row, xid, fmt.Sprintf(` AND %s = ALL ('{"%s"}')`, postgres.Ident(l.partitionedBy), at))
+		if err != nil || stored.unknown || stored.event != nil {
+			return stored, err
+		}
+	}
+	return l.readWhere(row, xid, "")
+}
+
+// readWhere is readCommitted with an optional SQL conjunct, which starts with AND.
+func (l *lookup) readWhere(row checkpoint.Row, xid uint32, conjunct string) (stored storedRow, err error) {
+	where := l.matchSQL(row) + conjunct
 	if l.needsSameXID() {
 		where += fmt.Sprintf(" AND xmin = '%d'::xid", xid)
 	}

@@ -101,9 +101,9 @@ func TestDraftsAfterAClearedPayload(t *testing.T) {
 	t.Parallel()
 	f := auto(t)
 	streaming(t, f)
-	f.DB.Exec(t, insert(1)+"UPDATE outbox SET payload = '{}' WHERE id = lastval()")
-	f.DB.Exec(t, filledIn(2, ""))
-	expect(t, f, "1 2")
+	f.DB.Exec(t, insert(1)+"UPDATE outbox SET payload = NULL WHERE id = lastval()")
+	f.DB.Exec(t, insert(2)+filledIn(3, ""))
+	expect(t, f, "1 2 3")
 }
 
 func TestClearedPayloadIsPublishedAsInserted(t *testing.T) {
@@ -113,8 +113,8 @@ func TestClearedPayloadIsPublishedAsInserted(t *testing.T) {
 	for i, cleared := range []string{"NULL", "''", "'{}'", "'null'"} {
 		f.DB.Exec(t, strings.Replace(insert(i+1), "placed", fmt.Sprint("type", i), 1)+"UPDATE outbox SET payload = "+cleared+" WHERE id = lastval()")
 	}
-	f.DB.Exec(t, filledIn(5, "")+insert(6)+"UPDATE outbox SET payload = NULL WHERE id = lastval();"+transient(7))
-	expect(t, f, "1 2 3 4 5 6 7")
+	f.DB.Exec(t, filledIn(5, "")+transient(6))
+	expect(t, f, "1 2 3 4 5 6")
 }
 
 func TestCorrectionCostsNoQueries(t *testing.T) {
@@ -156,17 +156,18 @@ func TestLockedPartition(t *testing.T) {
 		}
 	}
 
-	// Until an event has matched its row, the next one may be a draft.
-	run("BEGIN; LOCK TABLE outbox_old")
 	f.DB.Exec(t, insert(1))
-	r.Await(t, "another transaction has locked the table or one of its partitions")
-	run("COMMIT")
 	awaitHabit(t, f, "complete")
 
 	run("BEGIN; LOCK TABLE outbox_old")
-	f.DB.Exec(t, strings.Replace(insert(2), "placed", "cancelled", 1)+insert(3))
+	f.DB.Exec(t, strings.NewReplacer("placed", "cancelled", "WHERE", "WHERE created_at > '2021-01-01' AND").Replace(filledIn(2, ""))+insert(3))
 	expect(t, f, "1 2 3")
+
+	// A row that is not in its own partition may have moved to the locked one.
+	f.DB.Exec(t, strings.NewReplacer("placed", "deleted", "WHERE", "WHERE created_at > '2021-01-01' AND").Replace(transient(4)))
+	r.Await(t, "another transaction has locked the table or one of its partitions")
 	run("COMMIT")
+	expect(t, f, "1 2 3 4")
 }
 
 func TestFilledInRowsAreReadInBatches(t *testing.T) {
