@@ -121,10 +121,12 @@ func (c Candidate) sharedWithOriginal(last state.Record, separate bool) Differen
 	return Differences{d}
 }
 
-// otherCluster reports another cluster id, unless the same address now leads to another cluster.
+// otherCluster reports another cluster id, unless the same address now leads to another cluster. Releases up to 6a666abb store
+// no address, so only brokers that have not answered count as theirs. Otherwise an upgrade during an outage would have no disk guard.
 func (c Candidate) otherCluster(last state.Record) Differences {
 	stored := last.Routing.Cluster
-	replaced := c.Seen.Cluster == stored || (c.maySeeSameBrokers(last) && c.Seen.Led != stored)
+	sameAddress := c.maySeeSameBrokers(last) && (last.Origin.Brokers != "" || c.Cluster == "")
+	replaced := c.Seen.Cluster == stored || (sameAddress && c.Seen.Led != stored)
 	if stored == "" || c.Cluster == stored || (replaced && !c.isSuperseded(last)) {
 		return nil
 	}

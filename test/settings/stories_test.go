@@ -156,7 +156,7 @@ var stories = []story{
 	{"an upgrade adds a variable, which is rolled back", "deploy a; stored-by 7abde496; deploy b ROUTER_HEADERS=id; deploy c", "c leads"},
 	{"an upgrade with a recreated Kafka", "deploy a; stored-by 7abde496; deploy b cluster=new", "b leads"},
 	{"an older upgrade", "deploy a " + everything + "; stored-by 6a666abb; deploy b " + everything + " " + elsewhere, "b leads"},
-	{"an older upgrade with a recreated Kafka", "deploy a; stored-by 6a666abb; deploy b cluster=new", "b leads"},
+	{"an older upgrade with a recreated Kafka, or a stray relay", "deploy a; stored-by 6a666abb; deploy b cluster=new", "b waits for KAFKA_BROKERS"},
 	{"an older upgrade without Kafka", "deploy a; stored-by 6a666abb; deploy b cluster=-", "b leads"},
 	{"an older upgrade loses variables", "deploy a OUTBOX_PENDING=status=NEW ROUTER_TOPIC=x; stored-by 6a666abb; deploy b",
 		"b waits for OUTBOX_PENDING,ROUTER_TOPIC"},
