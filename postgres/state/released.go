@@ -30,8 +30,8 @@ func (r *Routing) byVariable() map[string]*string {
 }
 
 // Describe fills in the fields from which 7abde496 reads the settings of o, so that its gate works beside this release and after
-// a rollback. It will wait if it lacks one of the required variables.
-func (l *Leaders) Describe(o *table.Outbox, required []string) {
+// a rollback.
+func (l *Leaders) Describe(o *table.Outbox) {
 	own := o.Choices
 	for name, field := range l.Routing.byVariable() {
 		*field = cmp.Or(own.Value(name), own.Defaults[name])
@@ -39,9 +39,9 @@ func (l *Leaders) Describe(o *table.Outbox, required []string) {
 	l.Routing.Registry = own.Variables["ROUTER_SCHEMA_REGISTRY_URL"] != ""
 
 	l.Origin.Service = own.Service
-	l.Origin.ServiceSet = slices.Contains(required, "ROUTER_SERVICE")
+	l.Origin.ServiceSet = own.Variables["ROUTER_SERVICE"] != ""
 	l.Origin.TopicColumns = o.Columns.Topic + " " + o.Columns.AggregateType + " " + o.Columns.EventType
-	l.Origin.Variables = strings.Join(slices.DeleteFunc(slices.Sorted(slices.Values(required)), isNew), ",")
+	l.Origin.Variables = strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(own.Variables)), isNew), ",")
 }
 
 // Convert derives the current profile from what an earlier release has stored. What that does not show is assumed to be as in own.

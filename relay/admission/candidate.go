@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -45,6 +44,8 @@ type Seen struct {
 	Led      string       // a stored cluster id whose leader was running while this relay could not confirm that id
 	Origin   state.Origin // of a leader whose server it has found at its own DATABASE_URL
 	Accepted time.Time    // the last walrelay accept that it agrees with, or that preceded it
+
+	OwnProfile bool // its own settings have been the stored ones
 }
 
 // ReadCandidate returns a Candidate without Cluster and Seen. It reads the table only in a copy of the database, where a row that
@@ -96,6 +97,9 @@ func (c *Candidate) Observe(last state.Record, led bool) {
 		c.Seen.Any = true
 		c.Seen.Accepted = last.Changes.Accepted
 	}
+	if c.hasProfile(last.Current) {
+		c.Seen.OwnProfile = true
+	}
 	if own.Instance == last.Origin.Instance {
 		c.Seen.Origin = last.Origin
 	}
@@ -121,12 +125,7 @@ func (c Candidate) Succeed(last state.Record) state.Settings {
 	// and any dump may be a copy.
 	final := len(c.differences(last)) > 0 || c.isCopy(last) || last.OtherSystem
 	s.Replace(c.Outbox.Choices.Profile, last.Now, final)
-
-	required := slices.Collect(maps.Keys(s.Current.Variables))
-	for _, earlier := range mayReturn(s.Earlier, last.Now) {
-		required = slices.DeleteFunc(required, func(name string) bool { return earlier.Variables[name] == "" && !limitsEvents(name) })
-	}
-	s.Describe(c.Outbox, required)
+	s.Describe(c.Outbox)
 	return s
 }
 

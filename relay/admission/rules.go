@@ -184,8 +184,20 @@ func (c Candidate) isLost(last state.Record, name string) bool {
 		return false
 	}
 
-	isOwn := func(p state.Period) bool { return p.Variables != nil && len(c.compare(p.Profile)) == 0 }
-	return c.Strict || limitsEvents(name) || !slices.ContainsFunc(mayReturn(last.Earlier, last.Now), isOwn)
+	// A deployment that forgets a recent variable has the same settings as a rollback. Only a process that predates the
+	// variable is known not to have lost it.
+	mayLack := !affectsRecords(name) || (c.Seen.OwnProfile && !limitsEvents(name))
+	isOwn := func(p state.Period) bool { return c.hasProfile(p.Profile) }
+	return c.Strict || !mayLack || !slices.ContainsFunc(mayReturn(last.Earlier, last.Now), isOwn)
+}
+
+func (c Candidate) hasProfile(p table.Profile) bool {
+	return p.Variables != nil && len(c.compare(p)) == 0
+}
+
+// affectsRecords reports whether a variable decides which records are sent, where, or in which form.
+func affectsRecords(name string) bool {
+	return name != "OUTBOX_PUBLISHED" && name != "KAFKA_TOPIC_CONFIG" && !strings.HasPrefix(name, "RELAY_")
 }
 
 // limitsEvents reports whether a variable keeps rows from being sent, or from a topic. Losing it is a leak, even in a rollback.

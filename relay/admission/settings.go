@@ -260,8 +260,8 @@ func (g *SettingsGate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info
 // succeed returns what the admitted session stores in place of stored, and warns of the values that it changes.
 func (g *SettingsGate) succeed(stored state.Settings) state.Settings {
 	if d := g.candidate.compare(stored.Current); len(d) > 0 {
-		remedy := "if that is unintended, roll back, and if events have reached the wrong topics or have the wrong form, run " +
-			g.Outbox.Command("replay --since <the time of this line>")
+		remedy := "if that is unintended, roll back, and accept the earlier settings if the relay then waits; " +
+			"if events have reached the wrong topics or have the wrong form, run " + g.Outbox.Command("replay --since <the time of this line>")
 		if g.Discovered { // only the first tenant logs it
 			remedy += ", and the same for every other table of OUTBOX_TABLES"
 		}

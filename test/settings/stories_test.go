@@ -26,6 +26,7 @@ const (
 	debeziumFormat = "ROUTER_FORMAT=debezium"
 	elsewhere      = "DATABASE_URL=postgres://other/shop"
 	renamed        = "DATABASE_URL=postgres://db/shop_restored"
+	exactlyOnce    = "RELAY_DELIVERY=exactly-once"
 	green          = "KAFKA_BROKERS=green:1"
 	keep           = "RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal"
 	tenants        = "OUTBOX_TABLES=*.outbox"
@@ -64,29 +65,35 @@ var stories = []story{
 	{"lost delete", "deploy a RELAY_AFTER_PUBLISH=delete; deploy b", "b waits for RELAY_AFTER_PUBLISH"},
 	{"lost service", "deploy a ROUTER_SERVICE=s ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=x", "b waits for ROUTER_SERVICE"},
 
-	// For seven days after they were replaced, earlier settings may lead again.
-	{"rollback of an added variable", "deploy a; wait 30 days; deploy b ROUTER_TOPIC_MAP=order=x; wait 6 days; deploy a", "a leads"},
-	{"rollback after eight days", "deploy a; deploy b ROUTER_TOPIC_MAP=order=x; wait 8 days; deploy a", "a waits for ROUTER_TOPIC_MAP"},
-	{"restarts do not extend the days", "deploy a; deploy b ROUTER_HEADERS=id; wait 4 days; restart; deploy b ROUTER_HEADERS=id; wait 4 days; deploy a",
-		"a waits for ROUTER_HEADERS"},
-	{"rollback of two deployments", "deploy a; deploy b ROUTER_HEADERS=id; deploy c ROUTER_HEADERS=id RELAY_DELIVERY=exactly-once; deploy a", "a leads"},
-	{"rollback, and forward again",
-		"deploy a ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=y ROUTER_HEADERS=id; deploy a ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=y ROUTER_HEADERS=id",
-		"b leads"},
-	{"rollback of an added service", "deploy a ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=x ROUTER_SERVICE=s; deploy a ROUTER_TOPIC=x", "a leads"},
+	// A new process cannot tell a rollback from a lost variable, so it may not change the records.
+	{"a recent topic is lost or rolled back", "deploy a; deploy b ROUTER_TOPIC=x; deploy a", "a waits for ROUTER_TOPIC"},
+	{"recent headers are lost or rolled back", "deploy a; deploy b ROUTER_HEADERS=id " + exactlyOnce + "; deploy a", "a waits for ROUTER_HEADERS"},
+	{"a recent service is lost or rolled back", "deploy a ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=x ROUTER_SERVICE=s; deploy a ROUTER_TOPIC=x",
+		"a waits for ROUTER_SERVICE"},
+	{"a snapshot behind the same host name loses its topics", "deploy a; snapshot; start clone ROUTER_TOPIC=own; deploy clone", "clone waits for ROUTER_TOPIC"},
+
+	// Otherwise earlier settings may lead again for seven days after they were replaced.
+	{"rollback of an added variable", "deploy a; wait 30 days; deploy b " + exactlyOnce + "; wait 6 days; deploy a", "a leads"},
+	{"rollback after eight days", "deploy a; deploy b " + exactlyOnce + "; wait 8 days; deploy a", "a waits for RELAY_DELIVERY"},
+	{"restarts do not extend the days", "deploy a; deploy b " + exactlyOnce + "; wait 4 days; restart; deploy b " + exactlyOnce + "; wait 4 days; deploy a",
+		"a waits for RELAY_DELIVERY"},
+	{"rollback of two deployments", "deploy a; deploy b OUTBOX_PUBLISHED=status=SENT; deploy c KAFKA_TOPIC_CONFIG=retention.ms=-1 OUTBOX_PUBLISHED=status=SENT; deploy a",
+		"a leads"},
 	{"a canary dies", "deploy old; start canary ROUTER_HEADERS=id; start stable; stop old; stop canary", "stable leads"},
-	{"settings that never led", "deploy a ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=y ROUTER_HEADERS=id; deploy c ROUTER_TOPIC=y", "c waits for ROUTER_HEADERS"},
-	{"more is lost than was added", "deploy a ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=x ROUTER_HEADERS=id; deploy c",
-		"c waits for ROUTER_HEADERS,ROUTER_TOPIC"},
-	{"rollback of a condition", "deploy a; deploy b OUTBOX_PENDING=status=NEW ROUTER_HEADERS=id; deploy a", "a waits for OUTBOX_PENDING"},
-	{"rollback of an allow list", "deploy a; deploy b ROUTER_TOPIC_ALLOW=shop.*; deploy a", "a waits for ROUTER_TOPIC_ALLOW"},
-	{"rollback of an ignored topic column", "deploy a; deploy b OUTBOX_COLUMN_TOPIC=-; deploy a", "a waits for OUTBOX_COLUMN_TOPIC"},
-	{"rollback of an accepted change", "deploy a ROUTER_HEADERS=id; accept ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=x; deploy a ROUTER_HEADERS=id",
-		"a waits for ROUTER_TOPIC"},
-	{"rollback of RELAY_ACCEPT", "deploy a ROUTER_HEADERS=id; deploy b ROUTER_TOPIC=x RELAY_ACCEPT=ROUTER_HEADERS; deploy a ROUTER_HEADERS=id",
-		"a waits for ROUTER_TOPIC"},
-	{"rollback to accepted settings", "deploy a ROUTER_HEADERS=id; accept; deploy b; deploy c ROUTER_TOPIC=x; deploy b", "b leads"},
-	{"rollback with another cluster", "deploy a; deploy b ROUTER_HEADERS=id; deploy c " + green, "c waits for KAFKA_BROKERS"},
+	{"a standby has lost a variable", "deploy a; deploy b ROUTER_HEADERS=id; start c; stop b", "c waits for ROUTER_HEADERS"},
+	{"settings that never led", "deploy a ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=y " + exactlyOnce + "; deploy c ROUTER_TOPIC=y", "c waits for RELAY_DELIVERY"},
+	{"more is lost than was added", "deploy a ROUTER_TOPIC=x; deploy b ROUTER_TOPIC=x " + exactlyOnce + "; deploy c", "c waits for RELAY_DELIVERY,ROUTER_TOPIC"},
+	{"a canary with a condition dies", "deploy old; start canary OUTBOX_PENDING=status=NEW ROUTER_HEADERS=id; start a; stop old; stop canary",
+		"a waits for OUTBOX_PENDING"},
+	{"a canary with an allow list dies", "deploy old; start canary ROUTER_TOPIC_ALLOW=shop.*; start a; stop old; stop canary", "a waits for ROUTER_TOPIC_ALLOW"},
+	{"a canary that ignores the topic column dies", "deploy old; start canary OUTBOX_COLUMN_TOPIC=-; start a; stop old; stop canary",
+		"a waits for OUTBOX_COLUMN_TOPIC"},
+	{"rollback of an accepted change", "deploy a ROUTER_HEADERS=id; accept " + exactlyOnce + "; deploy b " + exactlyOnce + "; deploy a ROUTER_HEADERS=id",
+		"a waits for RELAY_DELIVERY"},
+	{"rollback of RELAY_ACCEPT", "deploy a ROUTER_HEADERS=id; deploy b RELAY_ACCEPT=ROUTER_HEADERS " + exactlyOnce + "; deploy a ROUTER_HEADERS=id",
+		"a waits for RELAY_DELIVERY"},
+	{"rollback to accepted settings", "deploy a ROUTER_HEADERS=id; accept; deploy b; deploy c " + exactlyOnce + "; deploy b", "b leads"},
+	{"rollback with another cluster", "deploy a; deploy b " + exactlyOnce + "; deploy c " + green, "c waits for KAFKA_BROKERS"},
 
 	// Accepting a change.
 	{"a variable is removed as advised", "deploy a ROUTER_TIMESTAMP=created_at; stop a; accept; start b", "b leads"},
@@ -141,7 +148,7 @@ var stories = []story{
 	{"the same, with production's fixed topic", "deploy a ROUTER_TOPIC=x; dump; start clone ROUTER_SERVICE=staging ROUTER_TOPIC=x",
 		"clone waits for DATABASE_URL"},
 	{"a dump behind the same host name loses its topics", "deploy a; dump; start clone ROUTER_TOPIC=own; deploy clone", "clone waits for ROUTER_TOPIC"},
-	{"a rollback after a restore", "deploy a; dump; start a; deploy b ROUTER_HEADERS=id; deploy a", "a leads"},
+	{"a rollback after a restore", "deploy a; dump; start a; deploy b " + exactlyOnce + "; deploy a", "a leads"},
 	{"a snapshot behind the same host name", "deploy a; snapshot; start clone ROUTER_SERVICE=staging", "clone waits for ROUTER_SERVICE"},
 	{"a restore loses the service", "deploy a ROUTER_SERVICE=orders; dump; start b", "b waits for ROUTER_SERVICE"},
 	{"a tenant is copied from another",
@@ -153,7 +160,7 @@ var stories = []story{
 	{"an upgrade of tenants", "deploy a " + perTenant + "; stored-by 7abde496; deploy b " + perTenant, "b leads"},
 	{"an upgrade loses variables", "deploy a RELAY_DELIVERY=exactly-once ROUTER_HEADERS=id ROUTER_TOPIC=x; stored-by 7abde496; deploy b",
 		"b waits for RELAY_DELIVERY,ROUTER_HEADERS,ROUTER_TOPIC"},
-	{"an upgrade adds a variable, which is rolled back", "deploy a; stored-by 7abde496; deploy b ROUTER_HEADERS=id; deploy c", "c leads"},
+	{"an upgrade adds a variable, which is rolled back", "deploy a; stored-by 7abde496; deploy b " + exactlyOnce + "; deploy c", "c leads"},
 	{"an upgrade with a recreated Kafka", "deploy a; stored-by 7abde496; deploy b cluster=new", "b leads"},
 	{"an older upgrade", "deploy a " + everything + "; stored-by 6a666abb; deploy b " + everything + " " + elsewhere, "b leads"},
 	{"an older upgrade with a recreated Kafka, or a stray relay", "deploy a; stored-by 6a666abb; deploy b cluster=new", "b waits for KAFKA_BROKERS"},

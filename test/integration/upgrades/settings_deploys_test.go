@@ -15,12 +15,10 @@ func TestRollbackOfAnAddedVariable(t *testing.T) {
 	t.Parallel()
 	in := install(t, "RELAY_MODE=polling")
 	in.publishOne()
-	for _, added := range []string{"ROUTER_HEADERS=id", exactlyOnce} { // the second rewrites the whole record
-		rollBack := in.set(added)
-		in.publishOne()
-		rollBack()
-		in.publishOne()
-	}
+	rollBack := in.set(exactlyOnce)
+	in.publishOne()
+	rollBack()
+	in.publishOne()
 	in.expectEachOnce()
 }
 

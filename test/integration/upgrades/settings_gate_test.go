@@ -286,11 +286,11 @@ func TestUpgradeAndRollbackNeedNoCommand(t *testing.T) {
 
 	in.write()
 	in.await("0", pendingCount)
-	restore := in.set("ROUTER_HEADERS=id")
+	in.set("ROUTER_HEADERS=id")
 	replaceWith(in.Binary(t))
-	restore()
+	in.set("ROUTER_HEADERS=kind={event_type}")
 	replaceWith(startRelease())
-	replaceWith(in.Binary(t)) // the release has led without ROUTER_HEADERS
+	replaceWith(in.Binary(t)) // the release has led with the same ROUTER_HEADERS
 	current.Stop(t)
 	logcheck.Absent(t, current.Log(), otherSettings)
 	in.expectEachOnce()
