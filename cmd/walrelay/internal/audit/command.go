@@ -27,10 +27,10 @@ type auditOutput struct{ json, strict bool }
 
 var errAuditInterrupted = errors.New("audit interrupted: there is no result")
 
-// passes takes the warning that the command has other settings than the last relay, or "". If it then finds nothing, the
-// settings are wrong, and a scheduled audit must not pass.
+// passes takes the warning that the command has other settings than the last relay, or "". It then cannot tell a
+// rerouted event from a lost one, and a scheduled audit must not pass.
 func (o auditOutput) passes(r *Report, warning string) bool {
-	misconfigured := warning != "" && r.rerouted > 0 && r.Found == 0
+	misconfigured := warning != "" && r.rerouted > 0
 	return !r.Failed() && !misconfigured && (!o.strict || r.Unverified == 0)
 }
 
@@ -58,7 +58,7 @@ per event in TMPDIR, or several passes if TMPDIR is not writable.
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
 finish. Events that retention or compaction may have removed, that an earlier publisher has sent
 without their id, or that were published with other topics or another format are unverified, and fail
-the audit only with --strict, or if it finds no event and has other settings than the relay.
+the audit only with --strict, or if it has other settings than the relay.
 Duplicates and ordering do not affect the exit code.
 
 The audit needs about 80 MiB of memory, and the settings that the events were published with. Without

@@ -56,3 +56,13 @@ func TestRerouted(t *testing.T) {
 		}
 	}
 }
+
+func TestReroutedEventsFailAnAuditWithOtherSettings(t *testing.T) {
+	r := Report{rerouted: 1}
+	r.Found = 1
+	for warning, want := range map[string]bool{"": true, "ROUTER_TOPIC_MAP is unset": false} {
+		if got := (auditOutput{}).passes(&r, warning); got != want {
+			t.Errorf("with the warning %q: got %t, want %t", warning, got, want)
+		}
+	}
+}
