@@ -359,12 +359,11 @@ type Changes struct {
 // Record is the Settings with what was true when they were read.
 type Record struct {
 	Settings
-	Leader      string    `json:"leader"`       // the host and process id of the last leader, if they are known
-	Moved       bool      `json:"moved"`        // they were stored for another table or in another cluster
-	OtherSystem bool      `json:"other_system"` // they were stored in another cluster
-	Now         time.Time `json:"now"`          // on the server, if settings are stored
-	Converted   bool      `json:"-"`            // the last leader was of an earlier release
-	Malformed   bool      `json:"-"`            // they are invalid JSON
+	Leader    string    `json:"leader"` // the host and process id of the last leader, if they are known
+	Moved     bool      `json:"moved"`  // they were stored for another table or in another cluster
+	Now       time.Time `json:"now"`    // on the server, if settings are stored
+	Converted bool      `json:"-"`      // the last leader was of an earlier release
+	Malformed bool      `json:"-"`      // they are invalid JSON
 }
 
 // owners is stored with the Settings. A release leaves the fields that it does not know in place, and replaces only the name of

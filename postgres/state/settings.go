@@ -68,8 +68,7 @@ ORDER BY s.outbox <> %[3]s, s.updated_at DESC LIMIT 1`, t.SQLName(), settingsRow
 
 func (t Table) queueRecord(ctx context.Context, b *postgres.Batch, info table.Info) func() (Record, error) {
 	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:settings-read */ SELECT (coalesce(s.snapshot, '{}')::jsonb
-  || jsonb_build_object('moved', s.table_oid <> %d OR s.system_id <> c.system_identifier,
-       'other_system', s.system_id <> c.system_identifier, 'now', now()))::json %s`,
+  || jsonb_build_object('moved', s.table_oid <> %d OR s.system_id <> c.system_identifier, 'now', now()))::json %s`,
 		info.TableOID, t.fromSettingsSQL("$1", info)), t.Name())
 	return func() (Record, error) {
 		var entry struct {

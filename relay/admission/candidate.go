@@ -121,9 +121,8 @@ func (c Candidate) Succeed(last state.Record) state.Settings {
 	s.Routing.Cluster = cmp.Or(c.Cluster, last.Routing.Cluster)
 	s.Origin = c.origin()
 
-	// A difference that has not stopped the relay was accepted. The earlier settings of a copy are those of its original,
-	// and any dump may be a copy.
-	final := len(c.differences(last)) > 0 || c.isCopy(last) || last.OtherSystem
+	// A difference that has not stopped the relay was accepted. The earlier settings of a copy are those of its original.
+	final := len(c.differences(last)) > 0 || c.isCopy(last)
 	s.Replace(c.Outbox.Choices.Profile, last.Now, final)
 	s.Describe(c.Outbox)
 	return s

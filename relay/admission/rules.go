@@ -58,7 +58,7 @@ func (c Candidate) isSuperseded(last state.Record) bool {
 	return c.Strict || (c.Seen.Any && last.Changes.Accepted.After(c.Seen.Accepted))
 }
 
-// isClone reports whether the server is new, and has either a new address, or a new system identifier and a service of its own.
+// isClone reports whether both the server and its address are new.
 // A restart or a failover changes only the server, and a new host name only the address.
 func (c Candidate) isClone(last state.Record) bool {
 	own, stored := c.origin(), last.Origin
@@ -67,8 +67,7 @@ func (c Candidate) isClone(last state.Record) bool {
 	}
 
 	newAddress := stored.Database != own.Database || !overlap(split(stored.Hosts), split(own.Hosts))
-	ownService := c.Outbox.ServiceSet && c.Outbox.Choices.Service != last.Current.Service
-	return (newAddress && address(c.Seen.Origin) != address(stored)) || (last.OtherSystem && ownService)
+	return newAddress && address(c.Seen.Origin) != address(stored)
 }
 
 // isCopy also includes the copy of a schema, which is a new tenant, and any table that has moved if no Origin is stored.

@@ -102,8 +102,7 @@ func (w *world) do(step string) {
 		fallthrough
 	case "refresh": // like a dump, but the relays keep running
 		w.server++
-		w.stored.OtherSystem = verb != "snapshot"
-		w.stored.Moved = w.stored.OtherSystem
+		w.stored.Moved = verb != "snapshot"
 	case "copy-schema":
 		w.stop(func(*process) bool { return true })
 		w.stored.Moved = true

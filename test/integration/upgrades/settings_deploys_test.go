@@ -34,22 +34,6 @@ func TestReleaseKeepsItsGate(t *testing.T) {
 	in.awaitLog(released, waits, "KAFKA_BROKERS is green instead of blue", "ROUTER_TOPIC is unset instead of events")
 }
 
-func TestDumpBehindTheSameHostName(t *testing.T) {
-	t.Parallel()
-	in := install(t, "RELAY_MODE=polling")
-	in.publishOne()
-
-	const restart = `UPDATE walrelay_state SET snapshot = jsonb_set(snapshot::jsonb, '{origin,instance}', '"earlier"') WHERE shard = ` + staterow.Settings
-	in.DB.Exec(t, restart+"; UPDATE walrelay_state SET system_id = 1")
-	in.set("ROUTER_SERVICE={svc}-staging")
-	in.publishOne()
-
-	// The database is now staging's own, so a further service is no clone.
-	in.DB.Exec(t, restart)
-	in.set("ROUTER_SERVICE={svc}-billing")
-	in.expectWait("ROUTER_SERVICE is")
-}
-
 func TestTenantsReportAWaitOnce(t *testing.T) {
 	t.Parallel()
 	in := install(t, "RELAY_MODE=polling REPLICATION_SLOT= REPLICATION_PUBLICATION=")
