@@ -172,7 +172,7 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 
 	src.tables = admission.NewTables(admission.Options{
 		Outbox: &src.outbox, Slots: src.slots, DeadLetters: src.deadLetters, Existing: src.existing, Relay: src, Log: o.Log,
-		Mode: string(src.mode), Streams: src.mode != Polling, ExactlyOnce: src.guarantee.Transactional(), Discovered: o.Internal.TableRemoved != nil,
+		Streams: src.mode != Polling, ExactlyOnce: src.guarantee.Transactional(), Discovered: o.Internal.TableRemoved != nil,
 		Partitioner: o.partitioner(routes), Memory: cmp.Or(o.Internal.Memory, new(admission.Memory)),
 	}, o.Registry)
 	var tables delivery.Tables = src.tables

@@ -67,7 +67,6 @@ func (s *Settings) Convert(own table.Choices) {
 	}
 
 	s.Current = p
-	s.Guard = DiskGuard{}
 }
 
 // releasedValues returns the values that an earlier release has stored. "" stands for the default.

@@ -297,9 +297,8 @@ type Settings struct {
 type Leaders struct {
 	Current table.Profile `json:"current,omitzero"`  // of the last leader, or of a later walrelay accept
 	Earlier []Period      `json:"earlier,omitempty"` // oldest first
-	Guard   DiskGuard     `json:"guard,omitzero"`    // zero if the last leader has not stored it
 
-	Routing Routing `json:"routing,omitzero"` // likewise; see owners
+	Routing Routing `json:"routing,omitzero"` // zero if the last leader has not stored it; see owners
 	Origin  Origin  `json:"origin,omitzero"`  // likewise
 	Changes Changes `json:"changes,omitzero"`
 }
@@ -309,12 +308,6 @@ type Period struct {
 	table.Profile
 	Until time.Time `json:"until"`           // by the server's clock
 	Final bool      `json:"final,omitempty"` // no rollback leads to it or an earlier one, as after an accepted change
-}
-
-// DiskGuard holds the settings by which a waiting relay limits the slot.
-type DiskGuard struct {
-	Mode           string `json:"mode"`
-	MaxRetainedWAL int64  `json:"max_retained_wal"` // bytes; 0 is unlimited
 }
 
 // Routing records the last leader's Kafka cluster.
@@ -371,7 +364,7 @@ type Record struct {
 type owners struct {
 	RoutingOwner Process `json:"routing_of,omitempty"` // releases up to 83c59149 do not write it
 	OriginOwner  Process `json:"origin_of,omitempty"`  // up to 6a666abb; also for Record.Leader
-	CurrentOwner Process `json:"current_of,omitempty"` // up to 7abde496; also for Leaders.Guard
+	CurrentOwner Process `json:"current_of,omitempty"` // up to 7abde496
 }
 
 // Selection records which rows the last leader took for pending, and where it marked them. It is zero with keep.

@@ -152,7 +152,7 @@ func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 	}
 
 	name := postgres.Literal(t.Name())
-	amended := fmt.Sprintf(`concat(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' - 'guard' - 'changes' || %s::jsonb
+	amended := fmt.Sprintf(`concat(s.snapshot::jsonb - 'service' - 'pending' - 'mark_column' - 'changes' || %s::jsonb
   || jsonb_build_object('routing_of', s.snapshot::jsonb -> 'poller', 'origin_of', s.snapshot::jsonb -> 'poller', 'current_of', s.snapshot::jsonb -> 'poller',
        'leader', CASE WHEN s.snapshot::jsonb -> 'origin_of' = s.snapshot::jsonb -> 'poller' THEN s.snapshot::jsonb -> 'leader' END))`,
 		postgres.Literal(string(text)))

@@ -20,8 +20,7 @@ type Options struct {
 	Slots       *slot.Manager
 	DeadLetters *delivery.DeadLetters
 	Existing    ExistingRows
-	Mode        string // RELAY_MODE
-	Streams     bool   // RELAY_MODE is not polling
+	Streams     bool // RELAY_MODE is not polling
 	ExactlyOnce bool
 	Discovered  bool // the table is one of OUTBOX_TABLES
 	Partitioner Partitioner

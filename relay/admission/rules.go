@@ -224,13 +224,3 @@ func (c Candidate) addedVariables(last state.Record) (added Differences) {
 	}
 	return added
 }
-
-// MayGuardDisk reports whether a relay that waits may run the disk guard for the last leader. It must find the same
-// rows pending, and must not belong to another environment or service.
-func (c Candidate) MayGuardDisk(last state.Record, waitsFor Differences) bool {
-	disqualifies := func(d Difference) bool {
-		return d.Variable == ClusterVariable || d.Variable == ServiceVariable || strings.HasPrefix(d.Variable, "OUTBOX_")
-	}
-	return last.Guard.Mode != "" && last.Origin.Table == c.Outbox.Table.String() &&
-		!slices.ContainsFunc(slices.Concat(waitsFor, c.Compare(last.Settings)), disqualifies)
-}

@@ -63,9 +63,6 @@ type WaitError struct {
 
 	Led   bool // another relay is the leader, and the cluster ids are not known to be equal
 	Quiet bool // the difference may yet disappear by itself
-
-	// GuardsFor is the last leader's settings, if this relay may run the disk guard by them.
-	GuardsFor *state.Settings
 }
 
 // Error omits the advice, which the log and the status give once.
@@ -197,11 +194,7 @@ func (g *SettingsGate) decideLocked(c *Candidate, last state.Record, led bool) e
 		grace = replacedGrace
 	}
 
-	why := g.explain(d, led)
-	if c.MayGuardDisk(last, d) {
-		why.GuardsFor = &last.Settings
-	}
-	return g.closeLocked(why, grace)
+	return g.closeLocked(g.explain(d, led), grace)
 }
 
 func (g *SettingsGate) openLocked() {

@@ -101,7 +101,6 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 	current := g.settings.succeed(stored)
 	current.Delivery = own.Delivery
 	current.AfterPublish = own.AfterPublish
-	current.Guard = state.DiskGuard{Mode: g.Mode, MaxRetainedWAL: int64(g.Slots.MaxRetainedWAL)}
 	current = current.Succeeding(stored, a.LeavingKeep, time.Now().UTC())
 
 	// A session refuses other id columns only later. If it had stored their variables, the previous settings would then wait.

@@ -105,7 +105,7 @@ func (ctl *Controller) decide(status slot.Status) guardDecision {
 // checkLimit is the disk guard of a session. It returns an error with postgres.CauseRetainedWAL if the
 // slot must be dropped. If the relay cannot poll instead, it warns once each time the limit is crossed.
 func (ctl *Controller) checkLimit(status slot.Status) error {
-	const remedy = "check whether the relay is paused or waits for its settings, Kafka is unavailable or the table is locked"
+	const remedy = "check whether the relay is paused, Kafka is unavailable or the table is locked"
 	switch ctl.decide(status).retention {
 	case withinLimit:
 		ctl.warnedOverLimit.Store(false)

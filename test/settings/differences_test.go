@@ -97,26 +97,6 @@ func TestCloneIsNotAdvisedToUseTheOriginalsValues(t *testing.T) {
 	}
 }
 
-func TestWaitingRelayGuardsTheDisk(t *testing.T) {
-	for steps, want := range map[string]bool{
-		"deploy a ROUTER_TOPIC=x; deploy b":                                 true,
-		"deploy a ROUTER_TOPIC=x; deploy b cluster=-":                       true,
-		"deploy a ROUTER_TOPIC=x; stored-by 7abde496; deploy b":             false,
-		"deploy a; deploy b " + green:                                       false,
-		"deploy a; deploy b " + green + " cluster=-":                        false,
-		"deploy a; deploy b ROUTER_SERVICE=billing":                         false,
-		"deploy a OUTBOX_PENDING=status=NEW; deploy b":                      false,
-		"deploy a ROUTER_TOPIC=x; deploy b OUTBOX_COLUMN_PAYLOAD=buyer":     false,
-		"deploy a ROUTER_TOPIC=x; deploy b OUTBOX_TABLE=public.other_table": false,
-	} {
-		w := play(t, strings.Split(steps, "; ")...)
-		p := w.newest()
-		if got := p.MayGuardDisk(w.read(&p.Candidate), p.waitsFor); got != want || len(p.waitsFor) == 0 {
-			t.Errorf("%s: got %t while it waits for %q", steps, got, p.waitsFor)
-		}
-	}
-}
-
 // Each step takes a minute, and the result is in minutes.
 func TestPeriodsWithOtherTopics(t *testing.T) {
 	const x, y = "deploy a ROUTER_TOPIC=x", "deploy a ROUTER_TOPIC=y"

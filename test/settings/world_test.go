@@ -129,7 +129,6 @@ func (w *world) storedBy(release string) {
 	w.release = true
 	w.stored.Current = store.Profile{}
 	w.stored.Earlier = nil
-	w.stored.Guard = state.DiskGuard{}
 	if release == "6a666abb" {
 		w.stored.Origin = state.Origin{}
 		w.stored.Changes = state.Changes{}
@@ -207,7 +206,6 @@ func (w *world) admit(p *process) bool {
 	own := admission.StoredSettings(p.Outbox.Choices.Variables["RELAY_DELIVERY"] != "", p.Outbox)
 	s.Delivery = own.Delivery
 	s.AfterPublish = own.AfterPublish
-	s.Guard = state.DiskGuard{Mode: "auto"}
 	w.write(s)
 	return true
 }

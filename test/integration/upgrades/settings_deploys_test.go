@@ -1,12 +1,10 @@
 package upgrades
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
 	"walrelay/test/integration/fixture"
-	"walrelay/test/staterow"
 )
 
 // test/settings has the stories of the gate. These tests cover what needs real servers.
@@ -68,39 +66,4 @@ func TestTenantsReportAWaitOnce(t *testing.T) {
 	// Only one tenant logs a change, so its advice must cover the others.
 	in.set("ROUTER_TOPIC={svc}.{schema}")
 	in.awaitLog(in.Binary(t), otherSettings, "the same for every other table")
-}
-
-// The waiting relay has lost the limit too, and by its own settings would drop the slot of keep.
-func TestWaitingRelayRunsTheDiskGuard(t *testing.T) {
-	t.Parallel()
-	for settings, drops := range map[string]bool{"RELAY_MODE=auto": true, keep: false} {
-		t.Run(fmt.Sprint("drops ", drops), func(t *testing.T) {
-			t.Parallel()
-			in := install(t, settings+" ROUTER_HEADERS=id REPLICATION_MAX_RETAINED_WAL=64MiB")
-			first := in.start()
-			in.write()
-			in.awaitEvents()
-			first.Stop(t)
-			in.await("0", slotCount+" AND active")
-
-			// A lower limit than the relay accepts spares the other tests the WAL.
-			in.write()
-			in.DB.Exec(t, `UPDATE walrelay_state SET snapshot = jsonb_set(snapshot::jsonb, '{guard,max_retained_wal}', '1')
-				WHERE snapshot LIKE '%67108864%' AND shard = `+staterow.Settings)
-			restore := in.set("ROUTER_HEADERS= REPLICATION_MAX_RETAINED_WAL= RELAY_AFTER_PUBLISH= RELAY_MODE=auto")
-			waiting := in.Binary(t)
-			if drops {
-				in.await("0", slotCount)
-			} else {
-				in.awaitLog(waiting, "the relay keeps the slot, because with RELAY_AFTER_PUBLISH=keep")
-				in.await("1", slotCount)
-			}
-			waiting.Stop(t)
-
-			restore()
-			last := in.start()
-			in.awaitEvents()
-			last.Stop(t)
-		})
-	}
 }
