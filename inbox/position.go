@@ -100,7 +100,9 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 	has, found := db.find(p)
 	ours := r.Owner == db.owner && r.TopicID == p.topicID
 	proven := ours && r.Database == db.Database
-	if proven && (!found || r.Stored == noOffset) { // a row would be from before a reset of the offset
+	// A later owner of a quiet partition stores its position, but commits no new receipt.
+	predatesReceipt := r.Stored == noOffset && (has.At < r.First.At || has.Offset < r.First.Offset)
+	if proven && (!found || predatesReceipt) {
 		has = r.First
 	}
 
