@@ -84,6 +84,7 @@ const (
 	unchecked // the policy forbids a recheck
 	committedByOther
 	otherDatabase
+	beforeReset // a rewind would handle the events that a reset has skipped
 	olderThanKeep
 	rewindDisabled
 )
@@ -113,6 +114,8 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 		return committedByOther, has
 	case !proven:
 		return otherDatabase, has
+	case has.Offset < r.First.Offset:
+		return beforeReset, has
 	}
 
 	lost := has.Offset < r.Stored

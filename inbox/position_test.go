@@ -14,6 +14,7 @@ func TestRowThatARewindMayUse(t *testing.T) {
 		"ahead, from before a reset":                 {noOffset, checkpoint{50, 500}, recheck, 10},
 		"behind, from before a reset":                {noOffset, checkpoint{5, 500}, recheck, 10},
 		"late update of a former owner":              {noOffset, checkpoint{5, 2000}, recheck, 10},
+		"restored to before a reset":                 {30, checkpoint{5, 500}, beforeReset, 5},
 		"restored":                                   {30, checkpoint{10, 2000}, rewind, 10},
 	} {
 		p := &position{next: 30, receipt: receipt{Stored: test.stored, First: checkpoint{10, 1000}}}

@@ -197,6 +197,7 @@ func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 
 	for v, reason := range map[verdict]string{
 		otherDatabase:  "the offsets were committed with another database, or the backup is older than the first stored position",
+		beforeReset:    "the positions are older than offsets that a reset or another program has committed",
 		olderThanKeep:  "the positions are older than Consumer.Keep, so the claims of later events may have been pruned",
 		rewindDisabled: "Consumer.DisableRewind is set",
 	} {
