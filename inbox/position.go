@@ -10,6 +10,9 @@ import (
 // noOffset stands for an offset that is not known yet.
 const noOffset = -1
 
+// prunedAt is the time that the prune functions give to a position that is older than their limit.
+const prunedAt = 0
+
 // checkpoint says that a database has the effects or dead letters of a partition's events before Offset.
 type checkpoint struct {
 	Offset int64 `json:"offset"`
@@ -85,7 +88,7 @@ const (
 	committedByOther
 	otherDatabase
 	beforeReset // a rewind would handle the events that a reset has skipped
-	olderThanKeep
+	claimsExpired
 	rewindDisabled
 )
 
@@ -99,6 +102,7 @@ type rewindPolicy struct {
 func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, checkpoint) {
 	r := p.receipt
 	has, found := db.find(p)
+	pruned := found && has.At == prunedAt
 	ours := r.Owner == db.owner && r.TopicID == p.topicID
 	proven := ours && r.Database == db.Database
 	// A later owner of a quiet partition stores its position, but commits no new receipt.
@@ -120,7 +124,8 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 
 	lost := has.Offset < r.Stored
 	moved := r.Server != db.server && !r.Lapsed
-	expired := policy.keep > 0 && db.Now-has.At >= policy.keep.Milliseconds()
+	olderThanKeep := policy.keep > 0 && db.Now-has.At >= policy.keep.Milliseconds()
+	expired := pruned || olderThanKeep
 	switch {
 	case !lost && !moved:
 		return inSync, has
@@ -129,7 +134,7 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 	case !lost:
 		return recheck, has
 	case expired:
-		return olderThanKeep, has
+		return claimsExpired, has
 	case policy.disabled:
 		return rewindDisabled, has
 	}
@@ -150,12 +155,4 @@ func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 		p.stored = false
 	}
 	r.Server = db.server
-}
-
-// startAt records the first fetched offset of a partition that had no committed one.
-func (p *position) startAt(offset int64) {
-	if p.next == noOffset {
-		p.next = offset
-		p.receipt.First.Offset = offset
-	}
 }

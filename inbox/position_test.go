@@ -15,6 +15,8 @@ func TestRowThatARewindMayUse(t *testing.T) {
 		"behind, from before a reset":                {noOffset, checkpoint{5, 500}, recheck, 10},
 		"late update of a former owner":              {noOffset, checkpoint{5, 2000}, recheck, 10},
 		"restored to before a reset":                 {30, checkpoint{5, 500}, beforeReset, 5},
+		"pruned":                                     {20, checkpoint{20, prunedAt}, unchecked, 20},
+		"pruned, and stored after the commit":        {noOffset, checkpoint{20, prunedAt}, unchecked, 10},
 		"restored":                                   {30, checkpoint{10, 2000}, rewind, 10},
 	} {
 		p := &position{next: 30, receipt: receipt{Stored: test.stored, First: checkpoint{10, 1000}}}

@@ -188,7 +188,8 @@ func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 		r.log.Warn("the database has been restarted or replaced; rewinding to its positions, in case it lacks the last events", "partitions", partitions)
 	}
 	if partitions := findings[unchecked]; partitions != nil {
-		r.log.Warn("the database has been restarted or replaced, and may lack the last events; not rewinding because of Consumer.DisableRewind or Keep",
+		r.log.Warn("the database has been restarted or replaced, and may lack the last events; not rewinding, "+
+			"because their claims may have been pruned or Consumer.DisableRewind is set",
 			"partitions", partitions, "remedy", remedy)
 	}
 	if partitions := findings[committedByOther]; partitions != nil {
@@ -198,7 +199,7 @@ func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 	for v, reason := range map[verdict]string{
 		otherDatabase:  "the offsets were committed with another database, or the backup is older than the first stored position",
 		beforeReset:    "the positions are older than offsets that a reset or another program has committed",
-		olderThanKeep:  "the positions are older than Consumer.Keep, so the claims of later events may have been pruned",
+		claimsExpired:  "the positions are older than Consumer.Keep or the limit of a prune, so the claims of later events may have been pruned",
 		rewindDisabled: "Consumer.DisableRewind is set",
 	} {
 		if partitions := findings[v]; partitions != nil {

@@ -243,6 +243,7 @@ func TestRewindIsRefused(t *testing.T) {
 	}{
 		"DisableRewind":    {inbox.Consumer[pgx.Tx]{DisableRewind: true}, ""},
 		"Keep":             {inbox.Consumer[pgx.Tx]{Keep: time.Hour}, `UPDATE inbox_position SET stored_at = now() - interval '2 hours'`},
+		"limit of a prune": {inbox.Consumer[pgx.Tx]{}, `SELECT inbox_prune_consumer('billing', '0 s')`},
 		"another database": {inbox.Consumer[pgx.Tx]{}, `DELETE FROM inbox_position`},
 	} {
 		t.Run(reason, func(t *testing.T) {

@@ -301,6 +301,20 @@ func TestPositionDecreasesOnlyByAReset(t *testing.T) {
 	expect(t, conn, `select count(*) from inbox_position where consumer = ''`, "1")
 }
 
+func TestPruneInvalidatesOnlyOlderPositions(t *testing.T) {
+	t.Parallel()
+	conn := database(t).Connect(t)
+	installInbox(t, conn)
+	exec(t, conn, `insert into inbox_position select c, 'g', 't', '1', days, 0, now() - days * interval '1 day'
+		from unnest(array['a', 'b']) c, unnest(array[1, 3]) days`)
+	const invalid = `select string_agg(consumer || partition, ' ' order by consumer) from inbox_position where stored_at = 'epoch'`
+
+	exec(t, conn, `select inbox_prune_consumer('a', '2 days')`)
+	expect(t, conn, invalid, "a3")
+	exec(t, conn, `select inbox_prune('2 days')`)
+	expect(t, conn, invalid, "a3 b3")
+}
+
 func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 	t.Parallel()
 	db := database(t)

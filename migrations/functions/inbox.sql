@@ -452,9 +452,15 @@ $body$, position_table));
     returning %3$s::text as consumer, i.event_id::text
   ), origins as (
     delete from %4$s o using claims c where o.consumer = c.consumer collate "C" and o.event_id = c.event_id collate "C"
+  ), positions as (
+    -- A rewind to these positions would repeat the events of pruned claims. A locked one is being stored anew.
+    update %5$s p set stored_at = 'epoch' where p.ctid = any (array(
+      select i.ctid from %5$s i
+      where %2$s and i.stored_at > 'epoch'::timestamptz and i.stored_at < pg_catalog.now() - older_than and i.consumer <> ''::text
+      for update skip locked))
   )
   select pg_catalog.count(*) from claims;
-$body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origins));
+$body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origins, position_table));
   end loop;
 
   foreach item in array functions loop
