@@ -143,7 +143,7 @@ func (d *dispatcher) compare(client *kgo.Client, positions []*position, db store
 
 		unchanged := position.stored && position.next == position.receipt.Stored && db.Now-has.At < refreshEvery.Milliseconds()
 		if position.next != noOffset && !unchanged {
-			updates = append(updates, positionUpdate{positionKey: position.key(), Offset: position.next, Reset: !position.stored})
+			updates = append(updates, positionUpdate{positionKey: position.key(), Offset: position.next, Reset: !position.stored, leaderEpoch: position.leaderEpoch})
 		}
 	}
 	return updates, findings
@@ -158,9 +158,9 @@ func describeGap(p *position, has checkpoint) string {
 
 // markStored allows the periodic commit of updates.
 func (d *dispatcher) markStored(positions []*position, updates []positionUpdate) {
-	offsets := map[positionKey]int64{}
+	byKey := map[positionKey]positionUpdate{}
 	for _, update := range updates {
-		offsets[update.positionKey] = update.Offset
+		byKey[update.positionKey] = update
 	}
 
 	d.mu.Lock()
@@ -168,8 +168,9 @@ func (d *dispatcher) markStored(positions []*position, updates []positionUpdate)
 
 	for _, p := range positions {
 		p.receipt.Lapsed = false
-		if offset, updated := offsets[p.key()]; updated {
-			p.receipt.Stored = offset
+		if update, updated := byKey[p.key()]; updated {
+			p.receipt.Stored = update.Offset
+			p.storedEpoch = update.leaderEpoch
 			p.stored = true
 		}
 	}
@@ -214,7 +215,7 @@ func (d *dispatcher) seek(ctx context.Context, client *kgo.Client) {
 		if offsets[id.topic] == nil {
 			offsets[id.topic] = map[int32]kgo.EpochOffset{}
 		}
-		offsets[id.topic][id.number] = kgo.EpochOffset{Epoch: -1, Offset: position.next}
+		offsets[id.topic][id.number] = kgo.EpochOffset{Epoch: noEpoch, Offset: position.next}
 		position.seeking = false
 	}
 	client.SetOffsets(offsets)
@@ -232,7 +233,7 @@ func (d *dispatcher) storedOffsets() map[partitionID]kgo.EpochOffset {
 		case position.receipt.Lapsed:
 			limits[id] = kgo.EpochOffset{Offset: math.MaxInt64}
 		case position.stored:
-			limits[id] = kgo.EpochOffset{Epoch: -1, Offset: position.receipt.Stored}
+			limits[id] = kgo.EpochOffset{Epoch: position.storedEpoch, Offset: position.receipt.Stored}
 		}
 	}
 	return limits
@@ -253,7 +254,7 @@ func (d *dispatcher) attachReceipts(request *kmsg.OffsetCommitRequest) error {
 
 			if p.position.rewound && commit.Offset > p.position.next {
 				commit.Offset = p.position.next
-				commit.LeaderEpoch = -1
+				commit.LeaderEpoch = p.position.leaderEpoch
 			}
 			commit.Metadata = p.position.receipt.metadata(commit.Offset)
 		}

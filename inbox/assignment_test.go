@@ -24,3 +24,20 @@ func TestCommitAfterARewindStopsAtThePosition(t *testing.T) {
 		t.Errorf("committed offset %d, want 10", got)
 	}
 }
+
+// Without the epoch, the next owner cannot detect that Kafka has truncated the log, and skips the records that replace the lost ones.
+func TestPeriodicCommitKeepsTheLeaderEpoch(t *testing.T) {
+	id := partitionID{"orders", 0}
+	p := &position{id: id, next: 20, leaderEpoch: 3}
+	d := newDispatcher(nil, nil, nil, nil)
+	d.partitions[id] = &partition{position: p}
+
+	updates, _ := d.compare(nil, []*position{p}, storedPositions{Database: "shop"}, rewindPolicy{})
+	p.next = 30
+	p.leaderEpoch = 4
+	d.markStored([]*position{p}, updates)
+
+	if got := d.storedOffsets()[id]; got.Offset != 20 || got.Epoch != 3 {
+		t.Errorf("the limit is %+v, want offset 20 with epoch 3", got)
+	}
+}

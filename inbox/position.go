@@ -10,6 +10,9 @@ import (
 // noOffset stands for an offset that is not known yet.
 const noOffset = -1
 
+// noEpoch stands for an unknown leader epoch.
+const noEpoch = -1
+
 // prunedAt is the time that the prune functions give to a position that is older than their limit.
 const prunedAt = 0
 
@@ -67,6 +70,9 @@ type position struct {
 	next    int64  // the offset of the first unfinished event
 	receipt receipt
 	server  string // on which its events are handled; see serverSQL
+
+	// The leader epochs of the records before next and receipt.Stored, with which kgo detects a truncated log.
+	leaderEpoch, storedEpoch int32
 
 	waiting bool // no event may be handled until the next comparison with the database
 	stored  bool // the position has been stored during this assignment
@@ -147,6 +153,8 @@ func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 	switch {
 	case v == rewind || v == recheck:
 		p.next = has.Offset
+		p.leaderEpoch = noEpoch
+		p.storedEpoch = noEpoch
 		p.seeking = true
 		p.rewound = true
 		r.Stored = min(r.Stored, has.Offset)

@@ -58,6 +58,8 @@ type positionUpdate struct {
 	Offset int64 `json:"offset"`
 	// Reset allows the position to decrease, which the late update of a former owner must not cause.
 	Reset bool `json:"reset"`
+
+	leaderEpoch int32
 }
 
 // storedPositions is the result of inbox_positions.
