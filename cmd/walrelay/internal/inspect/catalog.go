@@ -11,10 +11,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
+	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
@@ -130,11 +132,24 @@ WHERE database = current_database() AND slot_name NOT LIKE 'walrelay%' AND slot_
     SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE c.oid = ANY (` + table.TreeSQL("to_regclass($1)::oid") + `))))`
 
-// findOtherSlot sets t.OtherSlot.
+// findOtherSlot sets t.OtherSlot, unless no consumer can mistake the mark for its own: with delete, the relay writes none,
+// and a mark that a relay already writes is the relay's.
 func findOtherSlot(ctx context.Context, conn *pgx.Conn, t *guess.Table) error {
+	if strings.EqualFold(t.Given["RELAY_AFTER_PUBLISH"], string(checkpoint.Delete)) {
+		return nil
+	}
+
 	err := conn.QueryRow(ctx, otherSlotSQL, t.Name.SQL(), t.Given["REPLICATION_SLOT"], t.Given["REPLICATION_PUBLICATION"]).Scan(&t.OtherSlot)
 	if err != nil && !postgres.IsPermissionDenied(err) {
 		return fmt.Errorf("look for other slots: %w", err)
+	}
+	if t.OtherSlot == "" {
+		return nil
+	}
+
+	leaders, _ := state.For(&table.Outbox{Table: t.Name}).ReadRecords(ctx, conn, table.Info{}) // after an error, the question remains
+	if slices.ContainsFunc(leaders, func(r state.Record) bool { return r.Selection != state.Selection{} }) {
+		t.OtherSlot = ""
 	}
 	return nil
 }

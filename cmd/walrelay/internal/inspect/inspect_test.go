@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/test/harness"
+	"walrelay/test/staterow"
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
@@ -56,7 +58,13 @@ func TestMarkOfAStreamedTableIsAQuestion(t *testing.T) {
 	expect("flagged", "-; ask is_acknowledged=false,is_acknowledged; ask is_acknowledged=true")
 	expect("timed", "-; ask published_at")
 	expect("timed", "", "OUTBOX_COLUMN_PUBLISHED_AT=published_at")
+	expect("timed", "", "RELAY_AFTER_PUBLISH=delete")
 	expect("polled", "sent_at")
+
+	db.Exec(t, fmt.Sprintf(`CREATE TABLE walrelay_state AS SELECT outbox, %s AS shard, 0::oid AS table_oid, 0::bigint AS system_id, snapshot, now() AS updated_at
+		FROM (VALUES ('timed', '{"mark_column": "published_at"}'), ('flagged', '{"after_publish": "keep"}')) s (outbox, snapshot)`, staterow.Settings))
+	expect("timed", "")
+	expect("flagged", "-; ask is_acknowledged=false,is_acknowledged; ask is_acknowledged=true")
 }
 
 func TestNamesThatNeedQuoting(t *testing.T) {
