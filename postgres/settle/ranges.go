@@ -64,7 +64,7 @@ func (t Target) usesRanges() bool {
 // the transaction. lock_timeout ends each wait after 50 ms, long before PostgreSQL would search for a deadlock.
 //
 // That timeout would also apply to triggers, and one that catches errors would silently lose its write. So the statement changes
-// nothing if one could fire. That includes the INSERT triggers of partitions, because a mark can move its row.
+// nothing if one could fire. That includes those of child tables, even for INSERT, because a mark can move its row.
 func (t Target) rangeSQL() string {
 	// CASE keeps the subscripts within their bounds, and the planner off the other indexes.
 	inBatch := `o.{id} between $1::bigint and $2::bigint and case
@@ -73,8 +73,9 @@ func (t Target) rangeSQL() string {
 		end`
 
 	const onDelete, onUpdate = 1 << 3, 1 << 4 // bits of pg_trigger.tgtype
-	hasTriggers := fmt.Sprintf(`exists (select from pg_trigger
-		where tgrelid = any ({oid} || array(select relid::oid from pg_partition_tree({oid})))
+	hasTriggers := fmt.Sprintf(`exists (
+		with recursive tree (member) as (select {oid} union select inhrelid from pg_inherits join tree on inhparent = member)
+		select from pg_trigger where tgrelid = any (array(table tree))
 		  and (tgtype & %d <> 0 or tgrelid <> {oid}))`, onDelete|onUpdate)
 
 	sql := `/* walrelay:settle */ /* by range */

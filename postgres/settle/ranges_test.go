@@ -203,6 +203,8 @@ func TestRangeAvoidsTriggers(t *testing.T) {
 		{plainTable, `after update on "Outbox events" for each row`, checkpoint.Mark, false},
 		{plainTable, `after delete on "Outbox events"`, checkpoint.Delete, false},
 		{partitionedTable, `before insert on part_b for each row`, checkpoint.Mark, false}, // a mark can move its row
+		{plainTable + `; create table child () inherits ("Outbox events"); create table grandchild () inherits (child)`,
+			`after update on grandchild for each row`, checkpoint.Mark, false},
 	} {
 		t.Log(c.trigger)
 		x.recreate(c.table, c.after)
@@ -247,7 +249,7 @@ func TestRangeScansTheIndexOfIDs(t *testing.T) {
 			x.expectRange(true)
 
 			plan := x.explain("%/* by range */%", `1, 1, '\x01', array[]::uuid[], 1`)
-			scans := strings.Count(plan, "Index Scan") - strings.Count(plan, "pg_trigger_tgrelid")
+			scans := strings.Count(plan, "Index Scan") - strings.Count(plan, "Index Scan using pg_") - strings.Count(plan, "Index Scan on pg_")
 			if scans < 2 || strings.Count(plan, "Index Cond: ((seq >= $1) AND (seq <= $2))") != scans || strings.Contains(plan, "Seq Scan") {
 				t.Errorf("the plan reads more than the range:\n%s", plan)
 			}
