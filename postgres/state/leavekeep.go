@@ -157,6 +157,12 @@ func (t Table) UnfinishedError() error {
 	return t.keepError("and has yet to publish rows that the slot does not hold", "change the setting once "+t.outbox.Command("status")+" shows that it streams")
 }
 
+// UnfinishedFirstStartError refuses RELAY_EXISTING_ROWS=skip after a first start with keep that has not published yet.
+func (t Table) UnfinishedFirstStartError() error {
+	return t.keepError("and has not finished its first start, so RELAY_EXISTING_ROWS=skip would also skip the events that were written since",
+		"change the setting once "+t.outbox.Command("status")+" shows that it streams")
+}
+
 func (t Table) keepError(reason, remedy string) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("the last relay of table %s ran with RELAY_AFTER_PUBLISH=keep, %s", t.outbox.Table, reason),

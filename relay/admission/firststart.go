@@ -72,14 +72,10 @@ func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info
 	return t.Settings.checkFirstStart(ctx, conn, info)
 }
 
-// restartWithoutKeep applies RELAY_EXISTING_ROWS to the rows that a first start with keep has left pending before it published anything.
+// restartWithoutKeep checks and publishes the rows that a first start with keep has left pending before it published anything.
 func (t *Tables) restartWithoutKeep(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	next := state.Trial{CheckTopics: t.trial.CheckTopics}
-	if t.Existing == SkipRows && t.Streams { // the stream still sends the rows that were written since, although they are marked
-		if err := skipPending(ctx, conn, t.Outbox, info, t.Log); err != nil {
-			return err
-		}
-		return t.writeTrial(ctx, conn, info, next)
+	if t.Existing == SkipRows { // only the slot shows which rows were written since, and it can be dropped before they are sent
+		return state.For(t.Outbox).UnfinishedFirstStartError()
 	}
 
 	if err := t.checkAbandoned(ctx, conn, info, "no relay has published it"); err != nil {
@@ -88,7 +84,7 @@ func (t *Tables) restartWithoutKeep(ctx context.Context, conn *pgx.Conn, info ta
 	if err := state.For(t.Outbox).WriteState(ctx, conn.PgConn(), info, state.State{Phase: state.Polling}); err != nil { // the old rows come first
 		return err
 	}
-	return t.writeTrial(ctx, conn, info, next)
+	return t.writeTrial(ctx, conn, info, state.Trial{CheckTopics: t.trial.CheckTopics})
 }
 
 // ApplyExisting applies RELAY_EXISTING_ROWS at the first start. The caller holds the advisory lock, and then stores a phase.

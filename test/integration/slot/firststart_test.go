@@ -371,7 +371,16 @@ func TestFirstStartWithKeepWaitsAndIsRestartedWithoutIt(t *testing.T) {
 			to.write(2)
 			waiting.Stop(t)
 
-			to.set("RELAY_AFTER_PUBLISH=mark RELAY_MODE=auto KAFKA_PARTITIONER=crc32 RELAY_EXISTING_ROWS=" + existing)
+			withoutKeep := "RELAY_AFTER_PUBLISH=mark RELAY_MODE=auto KAFKA_PARTITIONER=crc32 RELAY_EXISTING_ROWS=" + existing
+			to.set(withoutKeep)
+			if existing == "skip" {
+				to.refusal("set RELAY_AFTER_PUBLISH=keep again, with RELAY_MODE=wal")
+				to.set("RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal")
+				keeping := to.Relay(t)
+				to.expectPublished("2")
+				keeping.Stop(t)
+				to.set(withoutKeep)
+			}
 			to.Relay(t).Ready(t)
 			to.write(3)
 			to.expectPublished(want...)
