@@ -2,6 +2,7 @@ package slot
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -248,29 +249,36 @@ func TestDraftsBeyondTheTypeLimit(t *testing.T) {
 	}
 }
 
-// The type's first event is complete, so only a sample can find that later ones get their key after the insert.
-func TestSampleFindsAFilledInKey(t *testing.T) {
+// The type's first event is complete, so only a sample can find that later ones are changed after the insert.
+func TestSampleDiffersFromItsRow(t *testing.T) {
 	t.Parallel()
-	for name, savepoint := range map[string]string{"transaction": "", "savepoint": "SAVEPOINT s;"} {
+	for name, test := range map[string]struct{ update, log, last string }{
+		"key":                    {"UPDATE outbox SET aggregate_id = 'b'", "read from the table", "b/%d"},
+		"payload in a savepoint": {"SAVEPOINT s; UPDATE outbox SET payload = to_jsonb(-id)", "read from the table", "a/-%d"},
+		// SQL cannot tell this savepoint from a job that anonymizes pending rows.
+		"key by another transaction id": {"SAVEPOINT s; UPDATE outbox SET aggregate_id = 'b'", "the application changes rows", "a/%d"},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f, r := completeTable(t)
 			events := 1
 			write := func() {
 				events++
-				f.DB.Exec(t, "BEGIN;"+strings.Replace(insert(events), "'a'", "'draft'", 1)+savepoint+"UPDATE outbox SET aggregate_id = 'a' WHERE id = lastval(); COMMIT")
+				f.DB.Exec(t, "BEGIN;"+insert(events)+test.update+" WHERE id = lastval(); COMMIT")
 				f.Settled(t)
 			}
-			fixture.Await(t, "the relay reads the type from the table", func() bool {
+			fixture.Await(t, "the relay logs: "+test.log, func() bool {
 				write()
-				return strings.Contains(r.Log(), "read from the table")
+				return strings.Contains(r.Log(), test.log)
 			})
 
 			write()
+			var got []string
 			for _, record := range f.Events(t, events) {
-				if string(record.Value) == fmt.Sprint(events) && string(record.Key) != "a" {
-					t.Errorf("the last event has the key %s, want a", record.Key)
-				}
+				got = append(got, fmt.Sprintf("%s/%s", record.Key, record.Value))
+			}
+			if want := fmt.Sprintf(test.last, events); !slices.Contains(got, want) {
+				t.Errorf("the keys and payloads are %v, want %s among them", got, want)
 			}
 		})
 	}
