@@ -108,6 +108,7 @@ func (s *session) useCommitted(r *streamedRow) error {
 	c := circumstances{backlog: backlog, habit: habit, typeComplete: kind.checked && !required, typeFilledIn: kind.filledIn, rowLimit: s.shared.RowLimit}
 	if further { // what one of these types has shown must not expose the others to later edits
 		c.habit = state.InsertsComplete
+		c.typeComplete = true
 		c.typeFilledIn = false
 	}
 

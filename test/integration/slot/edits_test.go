@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 	"walrelay/test/staterow"
@@ -242,8 +244,13 @@ func TestDraftsBeyondTheTypeLimit(t *testing.T) {
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', 'a', 't' || n, '1' FROM generate_series(1, 4200) n")
 	f.DB.Exec(t, filledIn(2, "")+strings.NewReplacer("placed", "new", "'0'", "'{}'").Replace(filledIn(3, "")))
 	f.DB.Exec(t, strings.Replace(filledIn(4, ""), "placed", "newer", 1))
+	f.DB.Exec(t, strings.Replace(insert(5), "placed", "edited", 1)) // the stream still lags, because it compares each type
+	f.DB.Exec(t, "BEGIN; CREATE TABLE job_runs (); UPDATE outbox SET aggregate_id = 'anonymous' WHERE event_type = 'edited'; COMMIT")
 
-	records := f.Events(t, 4204)
+	records := f.Events(t, 4205)
+	if slices.ContainsFunc(records, func(r *kgo.Record) bool { return string(r.Key) != "a" }) {
+		t.Fatal("a later edit of a key was published")
+	}
 	if got := string(records[4202].Value) + " " + string(records[4203].Value); got != "3 4" {
 		t.Errorf("the further types have the payloads %s, want 3 4", got)
 	}
