@@ -21,6 +21,7 @@ func TestClassifyStoredRow(t *testing.T) {
 	backlog := func(habit state.Habit) circumstances {
 		return circumstances{backlog: true, habit: habit, rowLimit: 100}
 	}
+	withKey := &outbox.Event{Payload: []byte("1"), AggregateID: []byte("7")}
 	completeType := circumstances{backlog: true, habit: state.FillsIn, typeComplete: true, rowLimit: 100}
 	reread := circumstances{backlog: true, habit: state.FillsIn, typeFilledIn: true, rowLimit: 100}
 
@@ -42,7 +43,7 @@ func TestClassifyStoredRow(t *testing.T) {
 		"prompt savepoint":                    {event("0"), savepointOrJob(event("1")), prompt, rowFilledIn},
 		"backlog of a complete table":         {event("0"), savepointOrJob(event("1")), backlog(state.InsertsComplete), rowEditedLater},
 		"draft in a complete table":           {event("{}"), savepointOrJob(event("1")), backlog(state.InsertsComplete), rowPossiblyFilledIn},
-		"key in a complete table":             {event("1"), savepointOrJob(&outbox.Event{Payload: []byte("1"), AggregateID: []byte("7")}), backlog(state.InsertsComplete), rowPossiblyFilledIn},
+		"key in a complete table":             {event("1"), savepointOrJob(withKey), backlog(state.InsertsComplete), rowPossiblyFilledIn},
 		"backlog of a complete type":          {event("{}"), savepointOrJob(event("1")), completeType, rowEditedLater},
 		"backlog of an unknown table":         {event("0"), savepointOrJob(event("1")), backlog(state.HabitUnknown), rowFilledIn},
 		"backlog of a table that fills in":    {event("0"), savepointOrJob(event("1")), backlog(state.FillsIn), rowFilledIn},
