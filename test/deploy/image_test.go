@@ -114,7 +114,8 @@ var address = regexp.MustCompile(`"http":"([^"]+)"`)
 // and runs its command in a chroot, with the image's user and environment.
 func TestImageRelays(t *testing.T) {
 	harness.Only(t, harness.Packaging)
-	if _, err := exec.LookPath("chroot"); err != nil || os.Geteuid() != 0 {
+	chroot, err := exec.LookPath("chroot") // the image's PATH does not include it
+	if err != nil || os.Geteuid() != 0 {
 		harness.Skip(t, "the program from the image", "only root can change the root of a process")
 	}
 
@@ -122,8 +123,7 @@ func TestImageRelays(t *testing.T) {
 	root := i.root(t)
 	f := fixture.New(t)
 	inside := func(environ []string, command ...string) *fixture.Binary {
-		const script = `user=$1 root=$2; shift 2; exec chroot --userspec="$user" "$root" "$@"`
-		return fixture.Program(t, "/bin/sh", environ, append([]string{"-c", script, "sh", i.user, root}, command...)...)
+		return fixture.Program(t, chroot, environ, append([]string{"--userspec=" + i.user, root}, command...)...)
 	}
 
 	// The image's default port may be in use.
