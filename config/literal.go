@@ -24,8 +24,8 @@ var (
 // checkLiterals finds comments and wildcards that would be taken literally: Docker and systemd keep
 // a trailing comment as part of the value. Secrets, and values that arrive in quotes, are exempt.
 //
-// With skip or keep, a refused first start would skip the events that are written until the next one. A comment is then
-// refused only in the variables that shape events and rows.
+// With skip or keep, a comment only causes a warning, because a refused first start would skip the events that are
+// written until the next one.
 func checkLiterals(cfg Config, environ []string) (problems Problems, warnings []string) {
 	skips := cfg.Relay.ExistingRows == relay.SkipRows || cfg.Relay.AfterPublish == checkpoint.Keep
 	raw := env.ToMap(environ)
@@ -36,10 +36,10 @@ func checkLiterals(cfg Config, environ []string) (problems Problems, warnings []
 		case hasComment(s.Name, value):
 			problem := fmt.Errorf("%s ends in a # comment, which Docker and systemd keep as part of the value: "+
 				"move it to its own line (if the # belongs to the value, include single quotes in the value)", s.Name)
-			if !skips || strings.HasPrefix(s.Name, "OUTBOX_") || strings.HasPrefix(s.Name, "ROUTER_") {
-				problems = append(problems, problem)
-			} else {
+			if skips {
 				warnings = append(warnings, problem.Error())
+			} else {
+				problems = append(problems, problem)
 			}
 		case s.Name == "OUTBOX_TABLE" && wildcard.MatchString(value):
 			problems = append(problems, fmt.Errorf("%s: %q looks like a pattern, but a relay serves one table: write schema.table, or use OUTBOX_TABLES "+

@@ -36,13 +36,15 @@ func TestCommentInAValueIsRefused(t *testing.T) {
 	}
 }
 
-func TestHarmlessCommentDoesNotDelayAStartThatSkips(t *testing.T) {
-	for _, skips := range []string{"RELAY_EXISTING_ROWS=skip", "RELAY_AFTER_PUBLISH=keep"} {
-		for variable, starts := range map[string]bool{"KAFKA_CLIENT_ID=relay # quota": true, "ROUTER_SERVICE= # the default": false} {
-			_, warnings, err := Load(minimalEnv(skips, "RELAY_MODE=wal", variable))
-			if (err == nil) != starts || strings.Contains(strings.Join(warnings, " "), "# comment") != starts {
-				t.Errorf("%s %s: got %v and %v", skips, variable, warnings, err)
-			}
+func TestCommentDoesNotDelayAStartThatSkips(t *testing.T) {
+	for _, variables := range [][]string{
+		{"RELAY_EXISTING_ROWS=skip", "KAFKA_CLIENT_ID=relay # quota"},
+		{"RELAY_EXISTING_ROWS=skip", "OUTBOX_PUBLISHED=status=SENT # for the cleanup"},
+		{"RELAY_AFTER_PUBLISH=keep", "RELAY_MODE=wal", "ROUTER_HEADERS=team=shop # for now"},
+	} {
+		_, warnings, err := Load(minimalEnv(variables...))
+		if err != nil || !strings.Contains(strings.Join(warnings, " "), "ends in a # comment") {
+			t.Errorf("%s: got %v and %v", variables, warnings, err)
 		}
 	}
 }
