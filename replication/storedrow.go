@@ -55,7 +55,8 @@ type circumstances struct {
 }
 
 // classify compares the row with the streamed event. A savepoint has its own transaction id, so SQL can tell it from a later
-// transaction only if the update was that one's first write. In a backlog, the table's habit decides between the two.
+// transaction only if the update was that one's first write. For a complete type, it counts as a later transaction. For
+// other types, the table's habit decides in a backlog.
 func (r storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c circumstances) comparison {
 	switch {
 	case r.event == nil:
@@ -85,7 +86,7 @@ func (r storedRow) classify(streamed *outbox.Event, fault *decoder.RowError, c c
 		return rowCleared
 	case !r.pending, empty: // an erasure can change the key of an event that has no payload
 		return rowEditedLater
-	case c.backlog && c.typeComplete, completeBacklog && hadContent && !samePayload:
+	case c.typeComplete, completeBacklog && hadContent && !samePayload:
 		return rowEditedLater
 	case r.laterCommand && completeBacklog: // no content is lost, but a job may have done it
 		return rowPossiblyFilledIn

@@ -22,7 +22,7 @@ func TestClassifyStoredRow(t *testing.T) {
 		return circumstances{backlog: true, habit: habit, rowLimit: 100}
 	}
 	withKey := &outbox.Event{Payload: []byte("1"), AggregateID: []byte("7")}
-	completeType := circumstances{backlog: true, habit: state.FillsIn, typeComplete: true, rowLimit: 100}
+	completeType := circumstances{habit: state.FillsIn, typeComplete: true, rowLimit: 100}
 	reread := circumstances{backlog: true, habit: state.FillsIn, typeFilledIn: true, rowLimit: 100}
 
 	for name, c := range map[string]struct {
@@ -44,7 +44,8 @@ func TestClassifyStoredRow(t *testing.T) {
 		"backlog of a complete table":         {event("0"), savepointOrJob(event("1")), backlog(state.InsertsComplete), rowEditedLater},
 		"draft in a complete table":           {event("{}"), savepointOrJob(event("1")), backlog(state.InsertsComplete), rowPossiblyFilledIn},
 		"key in a complete table":             {event("1"), savepointOrJob(withKey), backlog(state.InsertsComplete), rowPossiblyFilledIn},
-		"backlog of a complete type":          {event("{}"), savepointOrJob(event("1")), completeType, rowEditedLater},
+		"edit in a complete type":             {event("{}"), savepointOrJob(event("1")), completeType, rowEditedLater},
+		"own draft in a complete type":        {event("{}"), own(event("1")), completeType, rowFilledIn},
 		"backlog of an unknown table":         {event("0"), savepointOrJob(event("1")), backlog(state.HabitUnknown), rowFilledIn},
 		"backlog of a table that fills in":    {event("0"), savepointOrJob(event("1")), backlog(state.FillsIn), rowFilledIn},
 		"first write of a transaction":        {event("0"), storedRow{event: event("1"), pending: true}, prompt, rowEditedLater},
