@@ -3,8 +3,11 @@ package upgrades
 import (
 	"strings"
 	"testing"
+	"time"
 
+	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
+	"walrelay/test/staterow"
 )
 
 // test/settings has the stories of the gate. These tests cover what needs real servers.
@@ -30,6 +33,54 @@ func TestReleaseKeepsItsGate(t *testing.T) {
 	in.set("ROUTER_TOPIC= KAFKA_BROKERS=" + startCluster(t, "green"))
 	released := fixture.Program(t, fixture.Release(t, fixture.LatestRelease), in.RelayEnviron(t), "run")
 	in.awaitLog(released, waits, "KAFKA_BROKERS is green instead of blue", "ROUTER_TOPIC is unset instead of events")
+}
+
+// Nothing in the database distinguishes such a copy from production after a restore.
+func TestCopyBehindTheSameHostName(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling")
+	in.publishOne()
+
+	in.DB.Exec(t, `UPDATE walrelay_state SET snapshot = jsonb_set(snapshot::jsonb, '{origin,instance}', '"earlier"') WHERE shard = `+staterow.Settings)
+	in.DB.Exec(t, "UPDATE walrelay_state SET system_id = 1")
+	in.set("ROUTER_SERVICE={svc}-staging")
+	waiting, _ := in.expectWait("ROUTER_SERVICE is")
+	waiting.Stop(t)
+
+	in.set("RELAY_ACCEPT=ROUTER_SERVICE")
+	in.publishOne()
+}
+
+// A cleanup job can delete a pending row at any time, and the slot then has the only copy of its event.
+func TestWaitingRelayKeepsASlotBeyondItsLimit(t *testing.T) {
+	t.Parallel()
+	harness.Only(t, harness.Long)
+	in := install(t, "RELAY_MODE=auto ROUTER_HEADERS=id REPLICATION_MAX_RETAINED_WAL=64MiB")
+	first := in.start()
+	in.awaitLog(first, `"msg":"streaming"`)
+	in.write()
+	in.awaitEvents()
+	first.Stop(t)
+	in.await("0", slotCount+" AND active")
+
+	in.write()
+	for range 6 {
+		in.DB.Exec(t, "SELECT pg_logical_emit_message(true, 'other', ''); SELECT pg_switch_wal()")
+	}
+	in.await("true", "SELECT (pg_current_wal_lsn() - restart_lsn > 64 * 1024 * 1024)::text FROM pg_replication_slots WHERE slot_name = '"+in.Slot+"'")
+
+	restore := in.set("ROUTER_HEADERS=")
+	waiting, _ := in.expectWait("ROUTER_HEADERS is")
+	time.Sleep(3 * time.Second) // a leader checks the slot as soon as it starts
+	waiting.Stop(t)
+	if in.DB.Text(t, slotCount) != "1" {
+		t.Fatal("the waiting relay has dropped the slot")
+	}
+
+	in.DB.Exec(t, "DELETE FROM outbox")
+	restore()
+	in.start()
+	in.awaitEvents()
 }
 
 func TestTenantsReportAWaitOnce(t *testing.T) {
