@@ -8,6 +8,7 @@ import (
 
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
+	"walrelay/test/staterow"
 )
 
 // With the trigger a commit wakes the relay: the interval, a minute here, is never waited for.
@@ -124,6 +125,8 @@ func TestIdlePollingQueryRate(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', '1', 'created')")
 		f.Settled(t)
+		// The relay records once, shortly afterwards, that it has published its first event.
+		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM walrelay_state WHERE snapshot IS NULL AND shard = "+staterow.Trial)
 
 		busy := len(s.Statements(t, "walrelay"))
 		var idle []harness.Statement
