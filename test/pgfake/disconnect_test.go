@@ -63,6 +63,9 @@ func TestBufferedRowsOfClosedConnectionAreDiscarded(t *testing.T) {
 func TestFailedUpdateEndsTheSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := startSource(t, checkpoint.Mark, 17, nil)
+		l.srv.Commit(row("sampled")) // its comparison would otherwise be the statement that fails
+		time.Sleep(200 * time.Millisecond)
+
 		l.srv.LockTable()
 		l.srv.Commit(row("a"))
 		time.Sleep(500 * time.Millisecond) // the update waits for the table lock
