@@ -136,7 +136,7 @@ func TestOneMachineLeavesAFixedList(t *testing.T) {
 		}
 	}
 
-	want := []string{"chaos wal,at-least-once", "chaos polling,at-least-once", "debezium", "long", "examples"}
+	want := []string{"chaos wal,at-least-once", "chaos polling,at-least-once", "debezium", "packaging", "long", "examples"}
 	if left = slices.Compact(left); !slices.Equal(left, want) {
 		t.Errorf(".ci/run leaves %q, want %q", left, want)
 	}
