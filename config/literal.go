@@ -25,7 +25,7 @@ var (
 // a trailing comment as part of the value. Secrets, and values that arrive in quotes, are exempt.
 //
 // With skip or keep, a comment only causes a warning, because a refused first start would skip the events that are
-// written until the next one.
+// written until the next one. OUTBOX_TABLE is the exception, because the relay cannot deliver them from the wrong table.
 func checkLiterals(cfg Config, environ []string) (problems Problems, warnings []string) {
 	skips := cfg.Relay.ExistingRows == relay.SkipRows || cfg.Relay.AfterPublish == checkpoint.Keep
 	raw := env.ToMap(environ)
@@ -36,7 +36,7 @@ func checkLiterals(cfg Config, environ []string) (problems Problems, warnings []
 		case hasComment(s.Name, value):
 			problem := fmt.Errorf("%s ends in a # comment, which Docker and systemd keep as part of the value: "+
 				"move it to its own line (if the # belongs to the value, include single quotes in the value)", s.Name)
-			if skips {
+			if skips && s.Name != "OUTBOX_TABLE" {
 				warnings = append(warnings, problem.Error())
 			} else {
 				problems = append(problems, problem)

@@ -49,6 +49,14 @@ func TestCommentDoesNotDelayAStartThatSkips(t *testing.T) {
 	}
 }
 
+// Otherwise the advice to run migrate up would create a table of that name.
+func TestCommentInTheTableIsAlwaysRefused(t *testing.T) {
+	_, _, err := Load(minimalEnv("RELAY_EXISTING_ROWS=skip", "OUTBOX_TABLE=outbox # orders"))
+	if err == nil || !strings.Contains(err.Error(), "OUTBOX_TABLE ends in a # comment") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestSQLSpellingInStatusSettings(t *testing.T) {
 	for _, name := range []string{"OUTBOX_PENDING", "OUTBOX_PUBLISHED"} {
 		if _, _, err := Load(minimalEnv(name + "=status='NEW'")); err == nil || !strings.Contains(err.Error(), name+": status='NEW' is spelled as in SQL") {
