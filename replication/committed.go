@@ -113,6 +113,11 @@ func (s *session) useCommitted(r *streamedRow) error {
 	}
 
 	result := stored.classify(r.event, r.fault, c)
+	if result == rowEditedLater && c.typeComplete && !further {
+		kind.undecided = true
+		return nil // a savepoint may have filled it in, which is for a sample to find
+	}
+
 	r.compared = true
 	s.noteComparison(kind, r, stored, result)
 	if result == rowFilledIn || result == rowPossiblyFilledIn {

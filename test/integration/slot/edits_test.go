@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/test/harness"
+	"walrelay/test/harness/logcheck"
 	"walrelay/test/integration/fixture"
 	"walrelay/test/staterow"
 )
@@ -235,6 +236,28 @@ func TestEmptyDraftOfAKnownType(t *testing.T) {
 	f, _ := completeTable(t)
 	f.DB.Exec(t, strings.Replace(filledIn(2, ""), "'0'", "'{}'", 1))
 	expect(t, f, "1 2")
+}
+
+// The comparison cannot tell these drafts from a job's edits, so it must leave them to the sample.
+func TestEmptyDraftsOfAKnownTypeInSavepoints(t *testing.T) {
+	t.Parallel()
+	f, r := completeTable(t)
+	events := 1
+	write := func() {
+		events++
+		f.DB.Exec(t, strings.Replace(filledIn(events, "SAVEPOINT s;"), "'0'", "'{}'", 1))
+		f.Settled(t)
+	}
+	fixture.Await(t, "the relay finds the drafts", func() bool {
+		write()
+		return strings.Contains(r.Log(), "read from the table")
+	})
+
+	write()
+	if got := string(f.Events(t, events)[events-1].Value); got != fmt.Sprint(events) {
+		t.Errorf("the last payload is %s, want %d", got, events)
+	}
+	logcheck.Absent(t, r.Log(), "the application changes rows")
 }
 
 func TestDraftsBeyondTheTypeLimit(t *testing.T) {
