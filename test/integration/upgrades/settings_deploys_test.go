@@ -71,7 +71,7 @@ func TestWaitingRelayKeepsASlotBeyondItsLimit(t *testing.T) {
 
 	restore := in.set("ROUTER_HEADERS=")
 	waiting, _ := in.expectWait("ROUTER_HEADERS is")
-	time.Sleep(3 * time.Second) // a leader checks the slot as soon as it starts
+	time.Sleep(3 * time.Second) // nothing shows that no guard has run, and one would drop the slot within this time
 	waiting.Stop(t)
 	if in.DB.Text(t, slotCount) != "1" {
 		t.Fatal("the waiting relay has dropped the slot")
