@@ -142,6 +142,19 @@ func TestOneMachineLeavesAFixedList(t *testing.T) {
 	}
 }
 
+// Their writers do not slow down, so a relay that shares its processor with too many of them cannot catch up.
+func TestLongUpgradesAreHeavy(t *testing.T) {
+	selections, err := testPlan(t, options{}).selections([]string{"long"})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	i := slices.IndexFunc(selections, func(s selection) bool { return slices.Contains(s.tests, "TestSeventhRelease") })
+	if i < 0 || !selections[i].heavy {
+		t.Error("TestSeventhRelease is not selected as a heavy job")
+	}
+}
+
 func TestChoose(t *testing.T) {
 	all := []string{"TestA", "TestB", "TestC"}
 	for _, c := range []struct {
