@@ -155,6 +155,7 @@ func (in *incident) useOwnServer() {
 func (in *incident) setUp(settings []string, options ...fixture.Option) {
 	in.broker = harness.FakeKafka(in.t, localdev.BrokerOptions{Partitions: 1})
 	options = append(options, fixture.On(in.server), fixture.Set("KAFKA_BROKERS", in.broker.Addr()), fixture.Set("ROUTER_TOPIC", topic))
+	options = append(options, fixture.Set("PGCONNECT_TIMEOUT", "60")) // all incidents connect at once, which can starve the postmaster
 	for _, setting := range settings {
 		name, value, _ := strings.Cut(setting, "=")
 		options = append(options, fixture.Set(name, value))
