@@ -206,7 +206,7 @@ func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) {
 	s.wal = replication.New(replication.Options{
 		Config: o.Replication, Shared: s.shared, Lifecycle: s.lifecycle, Registry: o.Registry,
 		Sweep: o.Relay.SweepInterval, MaxUnsettled: o.unsettledRows(), SettleTimeout: o.Relay.ShutdownTimeout / 2, SettleRows: o.Internal.SettleRows,
-		HeldBytes: o.heldBytes(), OnTakeoverRequest: onTakeoverRequest, BeforeStop: s.renewTrial, ReadsCommitted: s.mode == Auto,
+		HeldBytes: o.heldBytes(), OnTakeoverRequest: onTakeoverRequest, BeforeStop: s.renewTrialBeforeStop, ReadsCommitted: s.mode == Auto,
 	})
 
 	o.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	trialInterval = 5 * time.Minute // between renewals, well within the hour after which a trial is abandoned
-	trialLimit    = 2 * time.Second // for one write, which can delay a shutdown
+	trialInterval    = 5 * time.Minute // between renewals, well within the hour after which a trial is abandoned
+	lastRenewalLimit = 2 * time.Second // for which a renewal can delay a shutdown
 )
 
 // renewTrial ends the state.Trial once the relay has published, and until then renews it if that is due.
@@ -22,9 +22,6 @@ func (s *sources) renewTrial(ctx context.Context) {
 	if !due || !s.tables.InTrial.Load() {
 		return
 	}
-
-	ctx, done := context.WithTimeout(ctx, trialLimit)
-	defer done()
 
 	err := s.withConn(ctx, func(conn *pgx.Conn) error {
 		open, err := state.For(&s.outbox).RenewTrial(ctx, conn, published)
@@ -36,4 +33,12 @@ func (s *sources) renewTrial(ctx context.Context) {
 		return
 	}
 	s.resume.trialRenewed.Store(time.Now().Unix())
+}
+
+// renewTrialBeforeStop is renewTrial with a short timeout, which includes the time to connect.
+func (s *sources) renewTrialBeforeStop(ctx context.Context) {
+	ctx, done := context.WithTimeout(ctx, lastRenewalLimit)
+	defer done()
+
+	s.renewTrial(ctx)
 }

@@ -315,6 +315,16 @@ func TestTrialIsNotAbandoned(t *testing.T) {
 	}
 }
 
+// If the trial stayed open, a start an hour later would refuse the backlog of a table that the relay has been publishing.
+func TestTrialEndsAlthoughConnectingIsSlow(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.Murmur2, "RELAY_MODE=polling")
+	to.write(1)
+	fixture.Command(t, to.RelayEnviron(t, "PGOPTIONS=-c post_auth_delay=3"), "run")
+	to.Settled(t)
+	to.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT snapshot IS NULL FROM walrelay_state WHERE shard = "+staterow.Trial)
+}
+
 func TestFirstStartRefusesOvertakenRows(t *testing.T) {
 	t.Parallel()
 	to := newTakeover(t, sink.Murmur2, "")
