@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"walrelay/internal/localdev"
 	"walrelay/relay"
 	"walrelay/relay/monitor"
@@ -40,19 +42,21 @@ func TestIncidents(t *testing.T) {
 	}
 	close(w.spare)
 
-	var group sync.WaitGroup
+	var group errgroup.Group // not t.Parallel, which runs only one for each CPU, although they mostly wait
+	group.SetLimit(concurrentIncidents)
 	var ran atomic.Int64
 	all := incidents()
 	for job, run := range all {
-		group.Go(func() { // not t.Parallel, which runs only one for each CPU, although they mostly wait
+		group.Go(func() error {
 			t.Run(job, func(t *testing.T) {
 				ran.Add(1)
 				run(&incident{t: t, world: w, server: server, job: job})
 			})
+			return nil
 		})
 	}
 
-	group.Wait()
+	_ = group.Wait() // t.Run reports the failures
 	if t.Failed() || int(ran.Load()) < len(all) {
 		return
 	}
@@ -71,8 +75,13 @@ func TestIncidents(t *testing.T) {
 	}
 }
 
-// ownServers is the number of incidents that call useOwnServer.
-const ownServers = 5
+const (
+	// ownServers is the number of incidents that call useOwnServer.
+	ownServers = 5
+
+	// concurrentIncidents keeps the relays and the postmaster within the share of the processors that one job gets on a busy machine.
+	concurrentIncidents = 8
+)
 
 type world struct {
 	spare      chan *harness.Server
@@ -155,7 +164,7 @@ func (in *incident) useOwnServer() {
 func (in *incident) setUp(settings []string, options ...fixture.Option) {
 	in.broker = harness.FakeKafka(in.t, localdev.BrokerOptions{Partitions: 1})
 	options = append(options, fixture.On(in.server), fixture.Set("KAFKA_BROKERS", in.broker.Addr()), fixture.Set("ROUTER_TOPIC", topic))
-	options = append(options, fixture.Set("PGCONNECT_TIMEOUT", "60")) // all incidents connect at once, which can starve the postmaster
+	options = append(options, fixture.Set("PGCONNECT_TIMEOUT", "60")) // the sessions can starve the postmaster
 	for _, setting := range settings {
 		name, value, _ := strings.Cut(setting, "=")
 		options = append(options, fixture.Set(name, value))

@@ -333,8 +333,13 @@ func slotDropped(in *incident) {
 func eventsLost(in *incident) {
 	mode{writeSQL: insertSQL}.deploy(in, "RELAY_MODE=auto")
 	in.expect(`walrelay_streaming{job="$job"}`, is(1)) // the relay is already ready while it polls at its first start
-	in.DB.Exec(in.t, deleting.writeSQL)
-	in.expect(`walrelay_rows_removed_total{job="$job"}`, above(0))
+
+	// A row that was committed before the session began is not counted, because another relay may have deleted it.
+	in.await(func() (bool, string) {
+		in.DB.Exec(in.t, deleting.writeSQL)
+		removed, _, _ := in.prometheus.query(`walrelay_rows_removed_total{job="events-lost"} > 0`)
+		return len(removed) > 0, "no removed row is counted"
+	})
 	in.dropSlot()
 	in.fires("OutboxWALGap critical")
 	in.advises("Events may be missing")

@@ -10,12 +10,11 @@ import (
 )
 
 // Three replicas go from 1 to 4 to 2 shards under load. Each is killed during every change, and
-// once more at the end.
+// once more at the end. The cases run one after another, because each has six processes with up to four shards.
 func TestReplicasReshardUnderLoad(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ mode, delivery string }{{"wal", "exactly-once"}, {"polling", "exactly-once"}, {"auto", "at-least-once"}} {
 		t.Run(c.mode+"/"+c.delivery, func(t *testing.T) {
-			t.Parallel()
 			f := newFixture(t, "RELAY_MODE="+c.mode, "RELAY_DELIVERY="+c.delivery)
 			old := deploy(t, f, 1)
 			load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 3})
