@@ -12,7 +12,7 @@ import (
 
 const (
 	trialInterval    = 5 * time.Minute // between renewals, well within the hour after which a trial is abandoned
-	lastRenewalLimit = 2 * time.Second // for which a renewal can delay a shutdown
+	lastRenewalLimit = 2 * time.Second // for which a renewal can delay a shutdown; a streaming relay tries twice
 )
 
 // renewTrial ends the state.Trial once the relay has published, and until then renews it if that is due.
