@@ -197,8 +197,12 @@ func (d *dispatcher) seek(ctx context.Context, client *kgo.Client) {
 	if positions == nil {
 		return
 	}
-	// For an offset that Kafka has deleted, kgo would apply ConsumeResetOffset, which may skip to the end.
-	starts := logStarts(ctx, client, positions)
+
+	// From an offset that Kafka has deleted, kgo would move to the log start without a warning.
+	starts, err := logStarts(ctx, client, positions)
+	if err != nil && ctx.Err() == nil {
+		d.log.Warn("cannot check whether Kafka still has the records for the rewind; if it has deleted some, replay their events from the outbox", "error", err)
+	}
 
 	d.mu.Lock()
 	defer d.mu.Unlock()

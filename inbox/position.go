@@ -96,12 +96,17 @@ const (
 	beforeReset // a rewind would handle the events that a reset has skipped
 	claimsExpired
 	rewindDisabled
+	resetMaySkip
 )
 
-// rewindPolicy has the fields of Consumer that restrict a rewind.
+// rewindPolicy has the fields of Consumer and the options that restrict a rewind.
 type rewindPolicy struct {
 	keep     time.Duration
 	disabled bool
+
+	// Kafka can delete a position at any time, also after it has been committed. kgo then applies ConsumeResetOffset, which
+	// can skip all later records unless it is the start.
+	resetMaySkip bool
 }
 
 // compare returns what to do about p, and the database's position, whose offset is noOffset if it has none.
@@ -135,7 +140,7 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 	switch {
 	case !lost && !moved:
 		return inSync, has
-	case !lost && (expired || policy.disabled):
+	case !lost && (expired || policy.disabled || policy.resetMaySkip):
 		return unchecked, has
 	case !lost:
 		return recheck, has
@@ -143,6 +148,8 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 		return claimsExpired, has
 	case policy.disabled:
 		return rewindDisabled, has
+	case policy.resetMaySkip:
+		return resetMaySkip, has
 	}
 	return rewind, has
 }

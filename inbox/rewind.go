@@ -1,6 +1,7 @@
 package inbox
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgerrcode"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/semaphore"
@@ -189,7 +191,7 @@ func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 	}
 	if partitions := findings[unchecked]; partitions != nil {
 		r.log.Warn("the database has been restarted or replaced, and may lack the last events; not rewinding, "+
-			"because their claims may have been pruned or Consumer.DisableRewind is set",
+			"because their claims may have been pruned, Consumer.DisableRewind is set, or kgo.ConsumeResetOffset is not the start",
 			"partitions", partitions, "remedy", remedy)
 	}
 	if partitions := findings[committedByOther]; partitions != nil {
@@ -201,6 +203,7 @@ func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 		beforeReset:    "the positions are older than offsets that a reset or another program has committed",
 		claimsExpired:  "the positions are older than Consumer.Keep or the limit of a prune, so the claims of later events may have been pruned",
 		rewindDisabled: "Consumer.DisableRewind is set",
+		resetMaySkip:   "kgo.ConsumeResetOffset is not the start, so a rewind could skip events; use kgo.ConsumeStartOffset instead",
 	} {
 		if partitions := findings[v]; partitions != nil {
 			r.log.Error("the database is behind the consumer's offsets, and may have lost events; not rewinding",
@@ -209,8 +212,8 @@ func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 	}
 }
 
-// logStarts returns the first offset that Kafka still has of each partition for which it answers.
-func logStarts(ctx context.Context, client *kgo.Client, positions []*position) map[partitionID]int64 {
+// logStarts returns the first offset that Kafka still has of each partition for which it answers, and one error of the others.
+func logStarts(ctx context.Context, client *kgo.Client, positions []*position) (map[partitionID]int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, logStartTimeout)
 	defer cancel()
 
@@ -223,16 +226,17 @@ func logStarts(ctx context.Context, client *kgo.Client, positions []*position) m
 	}
 
 	starts := map[partitionID]int64{}
-	response, _ := request.RequestWith(ctx, client) // after an error, it has the answers of the other brokers
+	response, err := request.RequestWith(ctx, client) // after an error, it has the answers of the other brokers
 	if response == nil {
-		return starts
+		return starts, err
 	}
 	for _, topic := range response.Topics {
 		for _, p := range topic.Partitions {
 			if p.ErrorCode == 0 {
 				starts[partitionID{topic.Topic, p.Partition}] = p.Offset
 			}
+			err = cmp.Or(err, kerr.ErrorForCode(p.ErrorCode))
 		}
 	}
-	return starts
+	return starts, err
 }

@@ -88,9 +88,11 @@ func TestRewindAfterAPlainRestart(t *testing.T) {
 	server := harness.Fresh(t, harness.NoSync())
 	rewinds := newRewindEnv(t, server.Database(t), 1)
 	disabled := newRewindEnv(t, server.Database(t), 1)
+	resetsToEnd := newRewindEnv(t, server.Database(t), 1)
 	rewinds.run(t, inbox.Consumer[pgx.Tx]{}, neverCommit)
 	disabled.run(t, inbox.Consumer[pgx.Tx]{DisableRewind: true}, neverCommit)
-	envs := []*rewindEnv{rewinds, disabled}
+	resetsToEnd.run(t, inbox.Consumer[pgx.Tx]{}, neverCommit, kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
+	envs := []*rewindEnv{rewinds, disabled, resetsToEnd}
 	for _, env := range slices.Repeat(envs, 2) { // the first positions may cover the first round
 		env.add(t, 20)
 		env.awaitEffects(t, "false")
@@ -105,6 +107,7 @@ func TestRewindAfterAPlainRestart(t *testing.T) {
 		env.expectLogged(t, "level=ERROR", 0)
 	}
 	disabled.expectLogged(t, notRewinding, 1)
+	resetsToEnd.expectLogged(t, notRewinding, 1)
 }
 
 // The new name has neither a position nor claims, so a rewind would handle every event again.
@@ -239,12 +242,14 @@ func TestRewindIsRefused(t *testing.T) {
 	t.Parallel()
 	for reason, test := range map[string]struct {
 		consumer inbox.Consumer[pgx.Tx]
+		opts     []kgo.Opt
 		change   string
 	}{
-		"DisableRewind":    {inbox.Consumer[pgx.Tx]{DisableRewind: true}, ""},
-		"Keep":             {inbox.Consumer[pgx.Tx]{Keep: time.Hour}, `UPDATE inbox_position SET stored_at = now() - interval '2 hours'`},
-		"limit of a prune": {inbox.Consumer[pgx.Tx]{}, `SELECT inbox_prune_consumer('billing', '0 s')`},
-		"another database": {inbox.Consumer[pgx.Tx]{}, `DELETE FROM inbox_position`},
+		"DisableRewind":      {consumer: inbox.Consumer[pgx.Tx]{DisableRewind: true}},
+		"ConsumeResetOffset": {opts: []kgo.Opt{kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd())}},
+		"Keep":               {consumer: inbox.Consumer[pgx.Tx]{Keep: time.Hour}, change: `UPDATE inbox_position SET stored_at = now() - interval '2 hours'`},
+		"limit of a prune":   {change: `SELECT inbox_prune_consumer('billing', '0 s')`},
+		"another database":   {change: `DELETE FROM inbox_position`},
 	} {
 		t.Run(reason, func(t *testing.T) {
 			t.Parallel()
@@ -253,7 +258,7 @@ func TestRewindIsRefused(t *testing.T) {
 			stop()
 
 			env.db.Exec(t, backup+";"+test.change)
-			env.run(t, test.consumer)
+			env.run(t, test.consumer, test.opts...)
 			env.consume(t)
 			env.awaitEffects(t, "n BETWEEN 20 AND 39")
 			env.expectLogged(t, "level=ERROR", 1)
@@ -262,22 +267,32 @@ func TestRewindIsRefused(t *testing.T) {
 	}
 }
 
-// With this reset offset, kgo would skip the rest of the topic.
+// The start offset applies only to a partition without a commit.
 func TestRewindToDeletedRecords(t *testing.T) {
 	t.Parallel()
-	env := newRewindEnv(t, harness.Postgres(t).Database(t), 1)
-	backup, stop := env.lose20(t)
-	stop()
+	for warning, lookupFails := range map[string]bool{"cannot rewind fully": false, "cannot check whether": true} {
+		t.Run(warning, func(t *testing.T) {
+			t.Parallel()
+			env := newRewindEnv(t, harness.Postgres(t).Database(t), 1)
+			backup, stop := env.lose20(t)
+			stop()
 
-	deleted := kadm.Offsets{}
-	deleted.AddOffset(env.topic, 0, 15, -1)
-	responses, err := env.admin.DeleteRecords(t.Context(), deleted)
-	check(t, errors.Join(err, responses.Error()))
+			deleted := kadm.Offsets{}
+			deleted.AddOffset(env.topic, 0, 15, -1)
+			responses, err := env.admin.DeleteRecords(t.Context(), deleted)
+			check(t, errors.Join(err, responses.Error()))
 
-	env.db.Exec(t, backup)
-	env.run(t, inbox.Consumer[pgx.Tx]{}, kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))
-	env.awaitEffects(t, "n BETWEEN 20 AND 29 AND n % 2 = 0")
-	env.expectLogged(t, "Kafka has deleted the records", 1)
+			env.db.Exec(t, backup)
+			env.add(t, 20)
+			var failing atomic.Bool
+			failing.Store(lookupFails)
+			env.run(t, inbox.Consumer[pgx.Tx]{}, append(failListOffsets(&failing), kgo.ConsumeStartOffset(kgo.NewOffset().AtEnd()))...)
+			env.output.await(t, warning)
+			failing.Store(false)
+			env.awaitEffects(t, "n BETWEEN 20 AND 29 AND n % 2 = 0")
+			env.expectLogged(t, warning, 1)
+		})
+	}
 }
 
 func TestConsumerWorksWithoutPositions(t *testing.T) {

@@ -2,8 +2,11 @@ package inbox_test
 
 import (
 	"context"
+	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/inbox"
 	"walrelay/test/harness"
@@ -174,4 +178,36 @@ func (env *rewindEnv) expectLogged(t *testing.T, text string, want int) {
 	if got := strings.Count(env.output.String(), text); got != want {
 		t.Errorf("the log has %q %d times, want %d", text, got, want)
 	}
+}
+
+// failListOffsets makes the client's ListOffsets requests fail while failing is set, and keeps kgo from retrying them.
+func failListOffsets(failing *atomic.Bool) []kgo.Opt {
+	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+		return listOffsetsFailer{conn, failing}, nil
+	}
+
+	retryTimeout := func(key int16) time.Duration {
+		if kmsg.Key(key) == kmsg.ListOffsets {
+			return time.Nanosecond
+		}
+		return time.Minute
+	}
+	return []kgo.Opt{kgo.Dialer(dial), kgo.RetryTimeoutFn(retryTimeout)}
+}
+
+type listOffsetsFailer struct {
+	net.Conn
+	failing *atomic.Bool
+}
+
+func (c listOffsetsFailer) Write(request []byte) (int, error) {
+	key := kmsg.Key(binary.BigEndian.Uint16(request[4:])) // after the length
+	if key == kmsg.ListOffsets && c.failing.Load() {
+		return 0, errors.New("the test fails this ListOffsets request")
+	}
+	return c.Conn.Write(request)
 }
