@@ -203,7 +203,7 @@ func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 		beforeReset:    "the positions are older than offsets that a reset or another program has committed",
 		claimsExpired:  "the positions are older than Consumer.Keep or the limit of a prune, so the claims of later events may have been pruned",
 		rewindDisabled: "Consumer.DisableRewind is set",
-		resetMaySkip:   "kgo.ConsumeResetOffset is not the start, so a rewind could skip events; use kgo.ConsumeStartOffset instead",
+		resetMaySkip:   "kgo.ConsumeResetOffset is not the start; remove that option to allow later rewinds",
 	} {
 		if partitions := findings[v]; partitions != nil {
 			r.log.Error("the database is behind the consumer's offsets, and may have lost events; not rewinding",

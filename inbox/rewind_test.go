@@ -338,6 +338,24 @@ func TestShutdownDoesNotWaitForTheDatabase(t *testing.T) {
 	}
 }
 
+// After a crash, a missing or deleted offset would make these consumers skip to another one.
+func TestPeriodicCommitDoesNotWaitForTheDatabase(t *testing.T) {
+	for name, opts := range map[string][]kgo.Opt{
+		"start": {kgo.ConsumeStartOffset(kgo.NewOffset().AtEnd().Relative(-2))},
+		"reset": {kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd())},
+	} {
+		t.Run(name, func(t *testing.T) {
+			env := newEnv(t)
+			env.conn = env.db.Connect(t)
+			env.produce(t, record("a", "1"), record("a", "2"))
+			hang := newGate("2")
+			env.start(t, inbox.Consumer[pgx.Tx]{Handle: hang.handle}, append(opts, kgo.AutoCommitInterval(100*time.Millisecond))...)
+			harness.Eventually(t, "the handler hung", hang.entered.Load)
+			harness.Eventually(t, "the first event was committed", func() bool { return env.committedOffset(t) == 1 })
+		})
+	}
+}
+
 // The caller's hooks see the offsets, may choose another start, and keep the proof if they commit.
 func TestRewindWithTheCallersHooks(t *testing.T) {
 	t.Parallel()
