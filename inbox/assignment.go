@@ -225,8 +225,9 @@ func (d *dispatcher) seek(ctx context.Context, client *kgo.Client) {
 	client.SetOffsets(offsets)
 }
 
-// storedOffsets returns the limits of a periodic commit.
-func (d *dispatcher) storedOffsets() map[partitionID]kgo.EpochOffset {
+// commitLimits returns the limits of a periodic commit, which are the stored positions if it may lag. Revoked partitions
+// are omitted, because their commit would replace the receipt of the rebalance.
+func (d *dispatcher) commitLimits(mayLag bool) map[partitionID]kgo.EpochOffset {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -234,7 +235,7 @@ func (d *dispatcher) storedOffsets() map[partitionID]kgo.EpochOffset {
 	for id, p := range d.partitions {
 		switch position := p.position; {
 		case position.revoked:
-		case position.receipt.Lapsed:
+		case position.receipt.Lapsed || !mayLag:
 			limits[id] = kgo.EpochOffset{Offset: math.MaxInt64}
 		case position.stored:
 			limits[id] = kgo.EpochOffset{Epoch: position.storedEpoch, Offset: position.receipt.Stored}

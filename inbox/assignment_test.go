@@ -37,7 +37,26 @@ func TestPeriodicCommitKeepsTheLeaderEpoch(t *testing.T) {
 	p.leaderEpoch = 4
 	d.markStored([]*position{p}, updates)
 
-	if got := d.storedOffsets()[id]; got.Offset != 20 || got.Epoch != 3 {
+	if got := d.commitLimits(true)[id]; got.Offset != 20 || got.Epoch != 3 {
 		t.Errorf("the limit is %+v, want offset 20 with epoch 3", got)
+	}
+}
+
+// A periodic commit can read its offsets before a rebalance, and send them after that has dropped the receipts.
+func TestPeriodicCommitOmitsRevokedPartitions(t *testing.T) {
+	kept := partitionID{"orders", 0}
+	revoked := partitionID{"orders", 1}
+	d := newDispatcher(nil, nil, nil, nil)
+	d.partitions[kept] = &partition{position: &position{id: kept, stored: true, receipt: receipt{Stored: 10}}}
+	d.partitions[revoked] = &partition{position: &position{id: revoked, revoked: true}}
+
+	for mayLag, want := range map[bool]int64{true: 10, false: 20} {
+		request := &kmsg.OffsetCommitRequest{Topics: []kmsg.OffsetCommitRequestTopic{
+			{Topic: "orders", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: 0, Offset: 20}, {Partition: 1, Offset: 20}}},
+		}}
+		lowerOffsets(request, d.commitLimits(mayLag))
+		if got := request.Topics[0].Partitions; len(got) != 1 || got[0].Partition != 0 || got[0].Offset != want {
+			t.Errorf("with mayLag=%t, the commit has %+v, want only offset %d of partition 0", mayLag, got, want)
+		}
 	}
 }
