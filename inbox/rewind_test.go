@@ -356,6 +356,22 @@ func TestPeriodicCommitDoesNotWaitForTheDatabase(t *testing.T) {
 	}
 }
 
+// The commits of such a consumer do not wait for the stored positions, but must still have the proof.
+func TestRewindWithAnotherStartOffset(t *testing.T) {
+	t.Parallel()
+	env := newRewindEnv(t, harness.Postgres(t).Database(t), 1)
+	start := kgo.ConsumeStartOffset(kgo.NewOffset().At(0))
+	stop := env.run(t, inbox.Consumer[pgx.Tx]{}, start)
+	env.consume(t)
+	backup := env.backup(t)
+	env.consume(t)
+	stop()
+
+	env.failOver(t, backup)
+	env.run(t, inbox.Consumer[pgx.Tx]{}, start)
+	env.awaitEffects(t, "false")
+}
+
 // The caller's hooks see the offsets, may choose another start, and keep the proof if they commit.
 func TestRewindWithTheCallersHooks(t *testing.T) {
 	t.Parallel()
