@@ -7,7 +7,7 @@ LDFLAGS  := -s -w -X main.version=$(VERSION)
 ARGS     ?=
 
 # The latest release, whose documented Go names must be preserved.
-RELEASE  := 7abde496
+RELEASE  := 7b0a546a
 
 # Build everything as it is released. A mix of settings would compile each package twice. With -trimpath, other
 # clones and the builds of earlier releases also share Go's build cache. The binaries are stripped, so our own

@@ -84,7 +84,7 @@ func TestMessageRecordOfARelease(t *testing.T) {
 	t.Parallel()
 	for _, released := range []program{
 		fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, twelfthRelease, thirteenthRelease,
-		fourteenthRelease, fifteenthRelease, latestRelease,
+		fourteenthRelease, fifteenthRelease, sixteenthRelease, latestRelease,
 	} {
 		t.Run(string(released), func(t *testing.T) { testMessageRecord(t, released) })
 	}
@@ -99,8 +99,9 @@ func testMessageRecord(t *testing.T, released program) {
 	emit("1")
 	f.Events(t, 1)
 	old.Stop(t)
-	if got := f.DB.Text(t, "SELECT paused_topics ? '/messages' FROM walrelay_state WHERE shard = "+staterow.Phase); got != "t" && released != latestRelease {
-		t.Fatal("the release has not stored its notice") // releases up to 6a666abb write it
+	storesNotice := released != sixteenthRelease && released != latestRelease
+	if got := f.DB.Text(t, "SELECT paused_topics ? '/messages' FROM walrelay_state WHERE shard = "+staterow.Phase); got != "t" && storesNotice {
+		t.Fatal("the release has not stored its notice")
 	}
 	emit("2")
 
