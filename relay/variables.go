@@ -115,7 +115,7 @@ func (o Options) withoutCredentials(name, value string) string {
 			field, text, found := strings.Cut(entry, "=")
 			text = strings.TrimSpace(text)
 			if found && (!onlyPlaceholder.MatchString(text) || text == "{schema}" || text == "{table}") { // in a pipeline, those are constants
-				entries[i] = field + "=***"
+				entries[i] = field + "=" + table.Masked
 			}
 		}
 		return strings.Join(entries, ",")

@@ -8,6 +8,9 @@ import (
 	"walrelay/outbox/identity"
 )
 
+// Masked replaces a part of a value in a Profile that could be a credential.
+const Masked = "***"
+
 // Profile holds the settings that decide which rows are sent, where, and in which form. A leader stores it, so it must
 // hold no credential.
 type Profile struct {

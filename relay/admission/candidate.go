@@ -44,8 +44,6 @@ type Seen struct {
 	Led      string       // a stored cluster id whose leader was running while this relay could not confirm that id
 	Origin   state.Origin // of a leader whose server it has found at its own DATABASE_URL
 	Accepted time.Time    // the last walrelay accept that it agrees with, or that preceded it
-
-	OwnProfile bool // its own settings have been the stored ones
 }
 
 // ReadCandidate returns a Candidate without Cluster and Seen. It reads the table only in a copy of the database, where a row that
@@ -96,9 +94,6 @@ func (c *Candidate) Observe(last state.Record, led bool) {
 	if !c.Seen.Any {
 		c.Seen.Any = true
 		c.Seen.Accepted = last.Changes.Accepted
-	}
-	if c.hasProfile(last.Current) {
-		c.Seen.OwnProfile = true
 	}
 	if own.Instance == last.Origin.Instance {
 		c.Seen.Origin = last.Origin

@@ -93,6 +93,11 @@ func (c Candidate) show(p table.Profile, name string) string {
 	return cmp.Or(typed, p.Value(name), own.Defaults[name])
 }
 
+// isPrintable reports whether Stored is the whole value. A leader stores neither a header's constants nor a URL's credentials.
+func (d Difference) isPrintable() bool {
+	return d.Stored != state.Unrecorded && d.Variable != "ROUTER_SCHEMA_REGISTRY_URL" && !strings.Contains(d.Stored, "="+table.Masked)
+}
+
 // Has reports whether the variable differs.
 func (d Differences) Has(variable string) bool {
 	_, found := d.find(variable)

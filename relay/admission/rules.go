@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/plain"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
@@ -30,7 +31,11 @@ func (c Candidate) differences(last state.Record) Differences {
 		return nil
 	}
 
-	lost := c.lostVariables(last)
+	lost := c.missingVariables(last)
+	if c.isRollback(last, lost) {
+		lost = nil
+	}
+
 	renamed := c.renamedDatabase(last)
 	separate := c.isCopy(last) && (c.hasOwnTopics(last, lost) || c.hasOwnCluster(last))
 	shared := c.sharedWithOriginal(last, separate)
@@ -45,9 +50,12 @@ func (c Candidate) differences(last state.Record) Differences {
 		service = c.otherService(last)
 	}
 	d := slices.Concat(c.otherCluster(last), lost, service, c.addedVariables(last))
-	if len(shared) > 0 && len(renamed) == 0 { // restoring the original's values would be the wrong advice
-		for i := range d {
+	for i := range d {
+		switch {
+		case len(shared) > 0 && len(renamed) == 0: // restoring the original's values would be the wrong advice
 			d[i].Fix = ""
+		case len(d) == len(lost) && d[i].isPrintable(): // nothing suggests that the value is that of another environment
+			d[i].Fix = "restore " + d[i].Variable + "=" + plain.Quote(d[i].Stored)
 		}
 	}
 	return append(d, shared...)
@@ -142,7 +150,7 @@ func (c Candidate) otherCluster(last state.Record) Differences {
 func (c Candidate) otherService(last state.Record) Differences {
 	own, stored := c.Outbox.Choices, last.Current
 	d, differs := c.compare(stored).find(ServiceVariable)
-	if !differs || (own.Topic() == stored.Topic() && !c.isLost(last, ServiceVariable)) {
+	if !differs || (own.Topic() == stored.Topic() && !c.lacks(last, ServiceVariable)) {
 		return nil
 	}
 
@@ -161,47 +169,40 @@ func (c Candidate) renamedDatabase(last state.Record) Differences {
 	return nil
 }
 
-// lostVariables returns the variables that had an effect, and are now unset.
-func (c Candidate) lostVariables(last state.Record) (lost Differences) {
+// missingVariables returns the variables that had an effect, and are now unset. They are lost, unless the relay is a rollback.
+func (c Candidate) missingVariables(last state.Record) (missing Differences) {
 	leavesKeep := last.Keeps() && c.Outbox.AfterPublish != checkpoint.Keep
 	for _, d := range c.compare(last.Current) {
 		switch {
-		case d.Variable == ServiceVariable || !c.isLost(last, d.Variable):
+		case d.Variable == ServiceVariable || !c.lacks(last, d.Variable):
 		case d.Variable == "RELAY_AFTER_PUBLISH" && d.Stored == string(checkpoint.Keep): // state.Table.CheckSettings decides
 		case leavesKeep && d.Variable == "OUTBOX_COLUMN_PUBLISHED_AT" && c.Info.HasOwnMarks(c.Outbox.Columns.PublishedAt): // migrate mark prints that value
 		case d.Variable == "OUTBOX_PUBLISHED" && !slices.ContainsFunc(table.StatusColumns(d.Stored), c.hasColumn): // its columns were dropped
 		default:
-			lost = append(lost, Difference{Variable: d.Variable, Stored: d.Stored, Fix: "restore the last leader's variables"})
+			missing = append(missing, Difference{Variable: d.Variable, Stored: d.Stored, Fix: "restore the last leader's " + d.Variable})
 		}
 	}
-	return lost
+	return missing
 }
 
-// isLost reports whether the last leader had a variable that this relay lacks, unless this relay is a rollback.
-func (c Candidate) isLost(last state.Record, name string) bool {
-	if last.Current.Variables[name] == "" || slices.Contains(c.Outbox.Choices.Explicit, name) {
+// lacks reports whether the last leader had a variable that is now unset.
+func (c Candidate) lacks(last state.Record, name string) bool {
+	return last.Current.Variables[name] != "" && !slices.Contains(c.Outbox.Choices.Explicit, name)
+}
+
+// isRollback reports whether the relay may lead without these variables, because it has exactly the settings of a recent leader.
+// So has a deployment that forgets a recent variable, or a replica that has missed it. No other variable may therefore be missing
+// than those that leave the rows, topics, keys and values as they are.
+func (c Candidate) isRollback(last state.Record, missing Differences) bool {
+	isRequired := func(d Difference) bool {
+		return !slices.Contains([]string{"ROUTER_HEADERS", "OUTBOX_PUBLISHED", "KAFKA_TOPIC_CONFIG"}, d.Variable) && !strings.HasPrefix(d.Variable, "RELAY_")
+	}
+	if c.Strict || len(missing) == 0 || slices.ContainsFunc(missing, isRequired) {
 		return false
 	}
 
-	// A deployment that forgets a recent variable has the same settings as a rollback. Only a process that predates the
-	// variable is known not to have lost it.
-	mayLack := !affectsRecords(name) || (c.Seen.OwnProfile && !limitsEvents(name))
-	isOwn := func(p state.Period) bool { return c.hasProfile(p.Profile) }
-	return c.Strict || !mayLack || !slices.ContainsFunc(mayReturn(last.Earlier, last.Now), isOwn)
-}
-
-func (c Candidate) hasProfile(p table.Profile) bool {
-	return p.Variables != nil && len(c.compare(p)) == 0
-}
-
-// affectsRecords reports whether a variable decides which records are sent, where, or in which form.
-func affectsRecords(name string) bool {
-	return name != "OUTBOX_PUBLISHED" && name != "KAFKA_TOPIC_CONFIG" && !strings.HasPrefix(name, "RELAY_")
-}
-
-// limitsEvents reports whether a variable keeps rows from being sent, or from a topic. Losing it is a leak, even in a rollback.
-func limitsEvents(name string) bool {
-	return name == "OUTBOX_PENDING" || name == "ROUTER_TOPIC_ALLOW" || name == "OUTBOX_COLUMN_TOPIC"
+	isOwn := func(p state.Period) bool { return p.Variables != nil && len(c.compare(p.Profile)) == 0 }
+	return slices.ContainsFunc(mayReturn(last.Earlier, last.Now), isOwn)
 }
 
 // mayReturn returns the earlier settings to which a rollback is possible.

@@ -252,7 +252,16 @@ func (g *SettingsGate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info
 
 // succeed returns what the admitted session stores in place of stored, and warns of the values that it changes.
 func (g *SettingsGate) succeed(stored state.Settings) state.Settings {
-	if d := g.candidate.compare(stored.Current); len(d) > 0 {
+	last := g.admitted
+	last.Settings = stored // those of a copied table have been reset since
+
+	d := g.candidate.compare(stored.Current)
+	missing := g.candidate.missingVariables(last)
+	switch {
+	case g.candidate.isRollback(last, missing):
+		logonce.Warn(g.Log, "returns "+d.String(), "this relay returns to the settings of an earlier leader", "differences", d.String(),
+			"remedy", "if that is no rollback, "+missing.Correction()+" on this relay")
+	case len(d) > 0:
 		remedy := "if that is unintended, roll back, and accept the earlier settings if the relay then waits; " +
 			"if events have reached the wrong topics or have the wrong form, run " + g.Outbox.Command("replay --since <the time of this line>")
 		if g.Discovered { // only the first tenant logs it
@@ -260,8 +269,5 @@ func (g *SettingsGate) succeed(stored state.Settings) state.Settings {
 		}
 		logonce.Warn(g.Log, "succeeds "+d.String(), "this relay has other settings than the last leader", "differences", d.String(), "remedy", remedy)
 	}
-
-	last := g.admitted
-	last.Settings = stored // those of a copied table have been reset since
 	return g.candidate.Succeed(last)
 }

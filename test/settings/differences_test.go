@@ -86,6 +86,23 @@ func TestTenantsSeeTypedValues(t *testing.T) {
 	}
 }
 
+// The advice names a value only if it works as printed, and cannot be that of another environment.
+func TestAdviceNamesTheSettingToRestore(t *testing.T) {
+	for steps, want := range map[string]string{
+		"deploy a ROUTER_TOPIC=x ROUTER_TOPIC_ALLOW=x*; deploy b": "restore ROUTER_TOPIC=x, and restore ROUTER_TOPIC_ALLOW='x*'",
+		"deploy a ROUTER_HEADERS=id,kind={event_type}; deploy b":  "restore ROUTER_HEADERS=id,kind={event_type}",
+		"deploy a ROUTER_HEADERS=id,token=secret; deploy b":       "restore the last leader's ROUTER_HEADERS",
+
+		"deploy a ROUTER_SCHEMA_REGISTRY_URL=https://u:secret@r; deploy b":  "restore the last leader's ROUTER_SCHEMA_REGISTRY_URL",
+		"deploy a ROUTER_TOPIC_ALLOW=x; stored-by 7abde496; deploy b":       "restore the last leader's ROUTER_TOPIC_ALLOW",
+		"deploy a ROUTER_TOPIC=x; snapshot; start b ROUTER_SERVICE=staging": "restore the last leader's ROUTER_TOPIC, and use the last leader's ROUTER_SERVICE only if",
+	} {
+		if got := play(t, strings.Split(steps, "; ")...).newest().waitsFor.Correction(); !strings.HasPrefix(got, want) {
+			t.Errorf("%s: the advice is %q, want %q", steps, got, want)
+		}
+	}
+}
+
 func TestCloneIsNotAdvisedToUseTheOriginalsValues(t *testing.T) {
 	for steps, want := range map[string]string{
 		"deploy a ROUTER_HEADERS=id; dump; start b " + elsewhere: "give a copy its own KAFKA_BROKERS or topics",
