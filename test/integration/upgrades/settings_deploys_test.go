@@ -16,11 +16,36 @@ func TestRollbackOfAnAddedVariable(t *testing.T) {
 	t.Parallel()
 	in := install(t, "RELAY_MODE=polling")
 	in.publishOne()
-	rollBack := in.set(exactlyOnce)
+	rollBack := in.set(exactlyOnce + " ROUTER_HEADERS=schema=v2")
 	in.publishOne()
 	rollBack()
-	in.publishOne()
+
+	returned := in.start()
+	in.awaitLog(returned, "returns to the settings of an earlier leader", "restore the last leader's ROUTER_HEADERS")
+	in.write()
+	in.await("0", pendingCount)
+	returned.Stop(t)
 	in.expectEachOnce()
+}
+
+// Without their template, the topics of tenants are outside ROUTER_TOPIC_ALLOW.
+func TestAcceptWarnsOfDeadLetters(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=polling REPLICATION_SLOT= REPLICATION_PUBLICATION= OUTBOX_TABLES=public.outbox "+
+		"ROUTER_TOPIC={svc}-{schema}.{aggregate} ROUTER_TOPIC_ALLOW={svc}-{schema}.*")
+	in.publishOne()
+	in.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) "+
+		"SELECT 'Order', 'a', 'Created', jsonb_agg(md5(n::text)) FROM generate_series(1, 10000) n") // too large to be read
+
+	restore := in.set("ROUTER_TOPIC=")
+	in.awaitLog(in.Binary(t), waits, in.expand(`"remedy":"restore ROUTER_TOPIC={svc}-{schema}.{aggregate}; `))
+	fixture.Contains(t, in.command(2, "accept"), "2 of 2 recent rows would be dead letters", "matches no pattern of ROUTER_TOPIC_ALLOW", "--yes")
+
+	restore()
+	in.set("ROUTER_TOPIC_ALLOW=")
+	if out := in.command(2, "accept"); strings.Contains(out, "warning") {
+		t.Errorf("the command warns although every row has a topic:\n%s", out)
+	}
 }
 
 // The release reads other fields than the present program, and must not become a stray relay that nothing stops.

@@ -38,9 +38,10 @@ func Command() *cobra.Command {
 variable, or a copy of the database. If that is intended, run this command with the settings of that relay.
 To remove a variable on purpose, run it without that variable, before or after the deployment.
 
-It shows the differences, asks, and stores the settings for all shards and the selected pipelines. The relay
-continues within seconds, and running relays with the previous settings wait instead. It refuses another
-cluster or service while a leader with the stored settings runs. Without a difference, it does nothing.
+It shows the differences, and warns if the settings would make recent rows dead letters. It then asks, and stores
+the settings for all shards and the selected pipelines. The relay continues within seconds, and running relays
+with the previous settings wait instead. It refuses another cluster or service while a leader with the stored
+settings runs. Without a difference, it does nothing.
 
 docs/operate/changing-settings.md has the rules, and what they cannot detect.`,
 		Example: `  walrelay accept
@@ -59,6 +60,20 @@ type target struct {
 	admission.Acceptance
 }
 
+// review is what the command shows about a table before it asks.
+type review struct {
+	differences admission.Differences
+	warning     string
+}
+
+func (t target) review(ctx context.Context) (review, error) {
+	d, err := t.Review(ctx)
+	if err != nil || len(d) == 0 {
+		return review{}, err
+	}
+	return review{d, t.preview(ctx)}, nil
+}
+
 func run(cmd *cobra.Command, yes bool) error {
 	ctx := cmd.Context()
 	out := cmd.OutOrStdout()
@@ -69,26 +84,28 @@ func run(cmd *cobra.Command, yes bool) error {
 
 	var changed []target
 	var shown admission.Differences
-	review := func(t target) (admission.Differences, error) { return t.Review(ctx) }
-	fleet.Each(ctx, targets, review, func(t target, d admission.Differences, err error) {
+	fleet.Each(ctx, targets, func(t target) (review, error) { return t.review(ctx) }, func(t target, r review, err error) {
 		if err != nil {
 			problems = append(problems, t.pipeline.Wrap(err))
 			return
 		}
-		if len(d) == 0 {
+		if len(r.differences) == 0 {
 			return
 		}
 
 		changed = append(changed, t)
-		if slices.Equal(d, shown) {
+		if slices.Equal(r.differences, shown) {
 			fmt.Fprintf(out, "table %s of database %s: the same\n", t.Outbox.Table, t.Outbox.DatabaseName())
-			return
+		} else {
+			fmt.Fprintf(out, "table %s of database %s:\n", t.Outbox.Table, t.Outbox.DatabaseName())
+			for _, one := range r.differences {
+				fmt.Fprintln(out, "  "+printer.Escape(admission.Differences{one}.String()))
+			}
 		}
 
-		shown = d
-		fmt.Fprintf(out, "table %s of database %s:\n", t.Outbox.Table, t.Outbox.DatabaseName())
-		for _, one := range d {
-			fmt.Fprintln(out, "  "+printer.Escape(admission.Differences{one}.String()))
+		shown = r.differences
+		if r.warning != "" {
+			fmt.Fprintln(out, "  warning: "+printer.Escape(r.warning))
 		}
 	})
 

@@ -52,22 +52,40 @@ type Row struct {
 
 // Check reads the sample, and returns the warnings about its rows. It also passes each row to visit, unless that is nil.
 func (s Sample) Check(ctx context.Context, conn *pgx.Conn, visit func(*Row)) ([]Warning, error) {
-	rows, err := decoder.NewRows(s.Outbox.Table, s.Outbox.Columns, s.Server.Columns, s.Server.Model.DecoderOptions)
-	if err != nil {
-		return nil, nil // the check of the table reports it
-	}
-
-	rows.In(s.Server.Definition.Zone)
 	found := mistakes{format: s.Format}
 	order := newInsertOrder(s.Outbox, s.Server)
-	r := sampleReader{Sample: s, rows: rows, seen: make(map[string]bool), visit: func(row *Row) {
+	err := s.Read(ctx, conn, func(row *Row) {
 		found.add(row)
 		order.add(row)
 		if visit != nil {
 			visit(row)
 		}
-	}}
+	})
+	if err != nil || found.rows == 0 {
+		return nil, err
+	}
 
+	warnings, err := found.warnings(ctx, conn, s.Outbox, s.Server)
+	if err != nil {
+		return warnings, err
+	}
+
+	disorder, err := order.warning(ctx, conn, s.Outbox, s.Server)
+	if disorder != nil {
+		warnings = append(warnings, *disorder)
+	}
+	return warnings, err
+}
+
+// Read passes each row of the sample to visit.
+func (s Sample) Read(ctx context.Context, conn *pgx.Conn, visit func(*Row)) error {
+	rows, err := decoder.NewRows(s.Outbox.Table, s.Outbox.Columns, s.Server.Columns, s.Server.Model.DecoderOptions)
+	if err != nil {
+		return nil // the check of the table reports it
+	}
+
+	rows.In(s.Server.Definition.Zone)
+	r := sampleReader{Sample: s, rows: rows, seen: make(map[string]bool), visit: visit}
 	o := s.Outbox
 	info := s.Server
 	list := s.sizedListSQL()
@@ -75,26 +93,16 @@ func (s Sample) Check(ctx context.Context, conn *pgx.Conn, visit func(*Row)) ([]
 	// The halves have a statement each, because the search for pending rows can time out if it has no index.
 	err = r.readHalf(ctx, conn, fmt.Sprintf("SELECT * FROM (%s) l WHERE %s", o.RecentRowsSQL(info, list, sampledRows, sampledPages), info.Model.OwnSQL("l")))
 	if err != nil {
-		return nil, fmt.Errorf("read a sample of %s: %w", o.Table, err)
+		return fmt.Errorf("read a sample of %s: %w", o.Table, err)
 	}
 
 	err = r.readHalf(ctx, conn, fmt.Sprintf("SELECT %s FROM %s l WHERE %s ORDER BY l.%s LIMIT %d",
 		list, o.Table.SQL(), o.BacklogSQL(info), postgres.Ident(o.Columns.ID), sampledRows))
 	firstHalfSuffices := postgres.IsTimeout(err) && len(r.seen) > 0
 	if err != nil && !firstHalfSuffices {
-		return nil, fmt.Errorf("read a sample of %s: %w", o.Table, err)
+		return fmt.Errorf("read a sample of %s: %w", o.Table, err)
 	}
-
-	warnings, err := found.warnings(ctx, conn, o, info)
-	if err != nil {
-		return warnings, err
-	}
-
-	disorder, err := order.warning(ctx, conn, o, info)
-	if disorder != nil {
-		warnings = append(warnings, *disorder)
-	}
-	return warnings, err
+	return nil
 }
 
 // sizedListSQL selects the columns of row l, their stored size, which is known without reading large values, and insertSQL.
