@@ -36,6 +36,9 @@ func (c *Clock) Since(then time.Time) time.Duration {
 	return max(0, time.Since(then)+time.Duration(c.offset.Load()))
 }
 
+// Now returns the server's time.
+func (c *Clock) Now() time.Time { return time.Now().Round(0).Add(time.Duration(c.offset.Load())) }
+
 // MinOffset returns the smallest offset that is consistent with the round trip.
 func MinOffset(before, server, after time.Time) time.Duration {
 	switch {

@@ -12,7 +12,8 @@ import (
 
 // Some ORMs insert a row and fill it in before the commit, but the stream has only the insert. With RELAY_MODE=auto, the
 // process therefore compares the first event of each type with its row. If that row was filled in, or a later sample was
-// (updateCheck), it reads every event of that type from the table.
+// (updateCheck), it reads every event of that type from the table. It also compares every event whose payload is NULL,
+// because such a draft would delete its key from a compacted topic.
 
 const (
 	// maxTypes bounds the memory and the queries if a writer puts an id into the type.
@@ -21,10 +22,6 @@ const (
 	// visibilityWait is how long the first event of a type waits for its transaction to become visible. A commit
 	// that waits for a synchronous standby can take any time, and must not stop a stream that needs no table.
 	visibilityWait = 2 * time.Second
-
-	// backlogAfter is the age from which an event is part of a backlog, even if the server has sent it promptly.
-	// It may have waited in the socket, for example while Kafka was unavailable.
-	backlogAfter = 2 * time.Second
 
 	// How long the lookup connection stays open after a comparison, and after reading an event that is filled in.
 	comparedIdle = 500 * time.Millisecond
@@ -91,12 +88,14 @@ func (s *session) useCommitted(r *streamedRow) error {
 	habit := s.source.habit.get()
 	further := kind == &types.further
 	required := kind.filledIn || kind.doubted || (further && habit == state.FillsIn)
-	stored, found := s.lookup.takeAhead(r.id, s.txn.begin.XID)
-	if !required && (!kind.needsComparison(r.event) || time.Now().Before(types.pausedUntil)) {
+	stored, found := s.lookup.takeAhead(r.id, r.event.CreatedAt, s.txn.begin.XID)
+	wanted := kind.needsComparison(r.event) || s.isTombstone(r.event)
+	if !required && (!wanted || time.Now().Before(types.pausedUntil)) {
 		return nil
 	}
 
-	backlog := s.wire.Behind() || s.source.lifecycle.Clock().Since(s.txn.begin.CommitTime) > backlogAfter
+	s.observeBacklog()
+	backlog := !s.live() || s.backlog.includes(s.txn.begin.CommitTime)
 	if !found {
 		var err error
 		stored, err = s.awaitCommitted(r, kind, required)
@@ -126,6 +125,11 @@ func (s *session) useCommitted(r *streamedRow) error {
 		s.window.KeepOrder(r.event)
 	}
 	return nil
+}
+
+// isTombstone reports whether the payload is NULL. That of an event above the limit is only unread.
+func (s *session) isTombstone(ev *outbox.Event) bool {
+	return ev.Payload == nil && ev.Size <= s.shared.RowLimit
 }
 
 // noteComparison records what the comparison of a streamed row shows about its type and the table.
@@ -184,14 +188,15 @@ func (s *session) rereadType(kind *typeState, row string) {
 func (s *session) awaitCommitted(r *streamedRow, kind *typeState, required bool) (storedRow, error) {
 	types := &s.source.types
 	began := time.Now()
+	tombstone := s.isTombstone(r.event)
 	idle := comparedIdle
-	if required {
+	if required || tombstone {
 		idle = rereadIdle
 	}
 	s.lookup.keepFor(idle)
 
 	read := s.lookup.readCommitted
-	if required || kind.undecided {
+	if required || tombstone || kind.undecided {
 		read = s.lookup.readWithFollowing
 	}
 
@@ -200,7 +205,7 @@ func (s *session) awaitCommitted(r *streamedRow, kind *typeState, required bool)
 		stored, err := read(r.id, r.event.CreatedAt, s.txn.begin.XID)
 		cause := "its commit is not visible yet, for example because it waits for a synchronous standby"
 		switch {
-		case postgres.IsLockTimeout(err) && kind.checked && !required: // an empty payload alone is no reason to wait
+		case postgres.IsLockTimeout(err) && kind.checked && !required && !tombstone: // {} alone is no reason to wait
 			kind.emptyChecked = true
 			return storedRow{unknown: true}, s.resumeReading()
 		case postgres.IsLockTimeout(err):

@@ -36,7 +36,7 @@ type aheadRow struct {
 }
 
 // takeAhead removes a row from the cache. It returns the row if it was read after transaction xid had committed.
-func (l *lookup) takeAhead(row checkpoint.Row, xid uint32) (stored storedRow, found bool) {
+func (l *lookup) takeAhead(row checkpoint.Row, created time.Time, xid uint32) (stored storedRow, found bool) {
 	ahead := &l.ahead
 	ahead.events++
 	if len(ahead.rows) == 0 {
@@ -48,7 +48,7 @@ func (l *lookup) takeAhead(row checkpoint.Row, xid uint32) (stored storedRow, fo
 	delete(ahead.rows, key)
 	ahead.bytes -= cached.bytes
 	cached.sameXID = cached.xmin == xid
-	return cached.storedRow, found && cached.snapshot.Sees(xid) && (cached.sameXID || !l.needsSameXID())
+	return cached.storedRow, found && cached.snapshot.Sees(xid) && l.isSameRow(cached.storedRow, created)
 }
 
 // readWithFollowing is like readCommitted. If the previous query could already have returned this row, the stream is
@@ -87,7 +87,7 @@ func (l *lookup) readWithFollowing(row checkpoint.Row, created time.Time, xid ui
 		ahead.rows[key] = cached
 	}
 
-	stored, cached := l.takeAhead(row, xid)
+	stored, cached := l.takeAhead(row, created, xid)
 	ahead.events = 0
 	if !cached {
 		return l.readCommitted(row, created, xid)

@@ -79,6 +79,7 @@ type session struct {
 	backPressure  delivery.BackPressure
 	txn           txn
 	feedback      feedback
+	backlog       backlog
 	shutdown      shutdown
 	retrySchedule retrySchedule
 	lookup        lookup

@@ -112,10 +112,18 @@ func sameEvent(a, b *outbox.Event) bool {
 		slices.EqualFunc(a.Columns, b.Columns, func(x, y outbox.Value) bool { return sameValue(x.Text, y.Text) })
 }
 
-// needsSameXID reports whether only a row's xmin shows that its id was not reused.
-func (l *lookup) needsSameXID() bool {
+// mayRepeatIDs reports whether the keys of a row can also select a later one, as a text id can.
+func (l *lookup) mayRepeatIDs() bool {
 	model := &l.info.Model
 	return model.Keys.ID == model.Keys.SecondaryKey && !model.ReusableIDs() && model.IDArrayType() != "uuid[]"
+}
+
+// isSameRow reports whether stored is the streamed row that was created at that time, and not a later one with its id.
+func (l *lookup) isSameRow(stored storedRow, created time.Time) bool {
+	if stored.sameXID || !l.mayRepeatIDs() {
+		return true
+	}
+	return stored.event != nil && !created.IsZero() && stored.event.CreatedAt.Equal(created)
 }
 
 // readCommitted reads the row that transaction xid has inserted. It finds none if several rows have those keys. It first
@@ -128,22 +136,22 @@ func (l *lookup) readCommitted(row checkpoint.Row, created time.Time, xid uint32
 	if l.partitionedBy != "" && created.Year() > 1 && created.Year() < 9999 {
 		// PostgreSQL prunes by ALL, but does not use it for an index scan. A type without a time zone ignores the offset.
 		at := created.In(cmp.Or(l.info.Definition.Zone, time.UTC)).Format("2006-01-02 15:04:05.999999-07:00")
-		stored, err = l.readWhere(row, xid, fmt.Sprintf(` AND %s = ALL ('{"%s"}')`, postgres.Ident(l.partitionedBy), at))
+		stored, err = l.readWhere(row, created, xid, fmt.Sprintf(` AND %s = ALL ('{"%s"}')`, postgres.Ident(l.partitionedBy), at))
 		if err != nil || stored.unknown || stored.event != nil {
 			return stored, err
 		}
 	}
-	return l.readWhere(row, xid, "")
+	return l.readWhere(row, created, xid, "")
 }
 
 // readWhere is readCommitted with an optional SQL conjunct, which starts with AND.
-func (l *lookup) readWhere(row checkpoint.Row, xid uint32, conjunct string) (stored storedRow, err error) {
+func (l *lookup) readWhere(row checkpoint.Row, created time.Time, xid uint32, conjunct string) (stored storedRow, err error) {
 	where := l.matchSQL(row) + conjunct
-	if l.needsSameXID() {
-		where += fmt.Sprintf(" AND xmin = '%d'::xid", xid)
+	snapshot, found, err := l.readWithSnapshot("committed-row", l.selectSQL(where, 2), row)
+	if err == nil && len(found) > 1 && l.mayRepeatIDs() { // a published row can have the same id
+		snapshot, found, err = l.readWithSnapshot("committed-row", l.selectSQL(fmt.Sprintf("%s AND xmin = '%d'::xid", where, xid), 2), row)
 	}
 
-	snapshot, found, err := l.readWithSnapshot("committed-row", l.selectSQL(where, 2), row)
 	switch {
 	case postgres.IsUnsendableValue(err):
 		return stored, nil
@@ -157,6 +165,9 @@ func (l *lookup) readWhere(row checkpoint.Row, xid uint32, conjunct string) (sto
 
 	stored, err = l.storedRow(found[0])
 	stored.sameXID = stored.xmin == xid
+	if !l.isSameRow(stored, created) {
+		return storedRow{}, err
+	}
 	if stored.pending {
 		l.ahead.last = snapshot
 	}

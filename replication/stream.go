@@ -262,6 +262,10 @@ func (s *session) handle(typ byte, msg []byte) error {
 			if err != nil {
 				return err
 			}
+			if s.wire.Fills() != s.backlog.fills { // once for each read, which spares most messages the clock
+				s.observeBacklog()
+			}
+
 			kind, err := s.decoder.Decode(data)
 			return s.handleDecoded(kind, err)
 		case walsender.PrimaryKeepalive:
@@ -282,6 +286,12 @@ func (s *session) handle(typ byte, msg []byte) error {
 		return errors.New("the server has ended the stream")
 	}
 	return fmt.Errorf("replication protocol error: unexpected message %q", typ)
+}
+
+func (s *session) observeBacklog() {
+	now := s.source.lifecycle.Clock().Now()
+	s.backlog.fills = s.wire.Fills()
+	s.backlog.observe(now, s.wire.Unread(now))
 }
 
 // readLarge decodes a message that is too large to buffer while reading it. The decoder keeps only

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -20,6 +21,9 @@ type socket struct {
 	wait    func(drained bool) // called before each read from the network
 	drained bool               // the last read returned all data that had arrived
 	fills   uint64
+
+	full    bool      // the last read that returned data has filled the buffer; an expired deadline says nothing about the socket
+	emptyAt time.Time // of the last read that left the socket empty, or followed such a read and so may have blocked
 
 	closed atomic.Bool
 }
@@ -76,10 +80,15 @@ func (s *socket) fill(p []byte) (int, error) {
 	s.wait(s.drained)
 	n, err := s.Conn.Read(p)
 	s.drained = n < len(p)
-
-	if n > 0 {
-		s.fills++
+	if n == 0 {
+		return n, err
 	}
+
+	s.fills++
+	if s.drained || !s.full {
+		s.emptyAt = time.Now()
+	}
+	s.full = !s.drained
 	return n, err
 }
 

@@ -162,3 +162,57 @@ func TestStreamNeedsDialer(t *testing.T) {
 		t.Error("a connection without batching was accepted")
 	}
 }
+
+func TestUnread(t *testing.T) {
+	next := func(t *testing.T, s *Stream) {
+		t.Helper()
+		_, msg, _, err := s.Next()
+		if err == nil {
+			_, err = s.Data(msg)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	t.Run("a slow server, and then a pause of the client", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			client, server := net.Pipe()
+			defer client.Close()
+			s := plainStream(t, client, 1000)
+			go func() {
+				time.Sleep(time.Minute)
+				server.Write(row(time.Now()))
+				server.Write(row(time.Now()))
+			}()
+
+			next(t, s)
+			if got := s.Unread(time.Now()); got != 0 {
+				t.Errorf("after waiting for the server, Unread is %v", got)
+			}
+
+			time.Sleep(time.Minute)
+			next(t, s)
+			if got := s.Unread(time.Now()); got.Round(time.Second) != time.Minute {
+				t.Errorf("after a pause of a minute, Unread is %v", got)
+			}
+		})
+	})
+
+	// A walsender that is blocked takes the send time only when it can continue.
+	t.Run("a socket that stays full", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			s := plainStream(t, repeat{messages: bytes.Repeat(row(time.Now().Add(time.Hour)), 2*readBuffer/300)}, 1000)
+			for range 10 {
+				s.r = 0
+				s.w = 0
+				next(t, s)
+				time.Sleep(time.Second)
+			}
+
+			if got := s.Unread(time.Now()); got != 10*time.Second {
+				t.Errorf("Unread is %v, want 10s", got)
+			}
+		})
+	})
+}

@@ -320,6 +320,12 @@ func (s *Stream) Committed(at time.Time) {
 // more than 100 ms after its commit.
 func (s *Stream) Behind() bool { return s.behind }
 
+// Unread returns how long the client has kept the server waiting: since the last message passed to Data was sent, or since a
+// read has last left no data in the socket. The latter is longer if the socket is full. now is the server's time.
+func (s *Stream) Unread(now time.Time) time.Duration {
+	return max(time.Duration(serverTime(now)-s.sent)*time.Microsecond, time.Since(s.socket.emptyAt))
+}
+
 // Ended reports whether the server has closed or reset the connection, even if messages are unread.
 // It is always false outside Linux, where only a write detects the close.
 func (s *Stream) Ended() bool { return s.socket.ended() }

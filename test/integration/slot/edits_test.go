@@ -47,7 +47,7 @@ func queries(t *testing.T, s *harness.Server) (n int) {
 	return n
 }
 
-// ageBacklog lets the events become a backlog, which they are 100 ms after their commit.
+// ageBacklog makes the server send the events so late that the stream has not caught up after the first.
 func ageBacklog(t *testing.T, f *fixture.Fixture) { f.DB.Exec(t, "SELECT pg_sleep(0.15)") }
 
 // editPending changes the pending rows in a transaction that has written before, and so looks like a savepoint.
@@ -64,7 +64,6 @@ func TestLaterRedactionIsNotPublished(t *testing.T) {
 	}
 	f.DB.Exec(t, editPending(`'{"redacted": true}'`))
 	f.DB.Exec(t, filledIn(5, "")) // the inserting transaction's own version still counts
-	ageBacklog(t, f)
 
 	r = streaming(t, f)
 	expect(t, f, "1 2 3 4 5")
@@ -128,7 +127,6 @@ func TestCorrectionCostsNoQueries(t *testing.T) {
 	stop(t, f, r)
 	f.DB.Exec(t, insert(2))
 	f.DB.Exec(t, editPending("'-2'"))
-	ageBacklog(t, f)
 
 	r = streaming(t, f)
 	expect(t, f, "1 2")
@@ -137,10 +135,10 @@ func TestCorrectionCostsNoQueries(t *testing.T) {
 		t.Error("the relay reads every event from the table")
 	}
 
-	// The type's first empty payload is compared too, but no further one, and no tombstone.
+	// The type's first empty payload is compared too, but no further one.
 	before := queries(t, s)
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) "+
-		"SELECT 'Order', n, 'other', (ARRAY['{}', 'null', NULL, '1'])[n % 4 + 1]::jsonb FROM generate_series(1, 200) n")
+		"SELECT 'Order', n, 'other', (ARRAY['{}', 'null', '1'])[n % 3 + 1]::jsonb FROM generate_series(1, 200) n")
 	f.Settled(t)
 	if n := queries(t, s) - before; n > 8 { // two comparisons, and the samples of a slow machine
 		t.Errorf("200 complete events took %d queries", n)
@@ -189,6 +187,7 @@ func TestFilledInRowsAreReadInBatches(t *testing.T) {
 		"defaults":    {rows: 1000},
 		"partitioned": {rows: 300, options: []fixture.Option{fixture.Partitioned()}},
 		"uuid":        {rows: 1000, id: "id uuid PRIMARY KEY DEFAULT gen_random_uuid()"},
+		"text":        {rows: 1000, id: "id text PRIMARY KEY DEFAULT gen_random_uuid()"},
 		"serial only": {rows: 300, id: "id serial PRIMARY KEY"},
 		"large":       {rows: 120, padding: 200_000, least: 10},
 	} {
