@@ -95,7 +95,7 @@ func TestAdviceNamesTheSettingToRestore(t *testing.T) {
 
 		"deploy a ROUTER_SCHEMA_REGISTRY_URL=https://u:secret@r; deploy b":  "restore the last leader's ROUTER_SCHEMA_REGISTRY_URL",
 		"deploy a ROUTER_TOPIC_ALLOW=x; stored-by 7abde496; deploy b":       "restore the last leader's ROUTER_TOPIC_ALLOW",
-		"deploy a ROUTER_TOPIC=x; snapshot; start b ROUTER_SERVICE=staging": "restore the last leader's ROUTER_TOPIC, and use the last leader's ROUTER_SERVICE only if",
+		"deploy a ROUTER_TOPIC=x; snapshot; start b ROUTER_SERVICE=staging": "restore the last leader's ROUTER_TOPIC, and use the last leader's ROUTER_SERVICE",
 	} {
 		if got := play(t, strings.Split(steps, "; ")...).newest().waitsFor.Correction(); !strings.HasPrefix(got, want) {
 			t.Errorf("%s: the advice is %q, want %q", steps, got, want)

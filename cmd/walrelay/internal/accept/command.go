@@ -38,10 +38,10 @@ func Command() *cobra.Command {
 variable, or a copy of the database. If that is intended, run this command with the settings of that relay.
 To remove a variable on purpose, run it without that variable, before or after the deployment.
 
-It shows the differences, and warns if the settings would make recent rows dead letters. It then asks, and stores
-the settings for all shards and the selected pipelines. The relay continues within seconds, and running relays
-with the previous settings wait instead. It refuses another cluster or service while a leader with the stored
-settings runs. Without a difference, it does nothing.
+It shows the differences, and warns if the settings would make recent rows dead letters. It then asks, and
+stores the settings for all shards and the selected pipelines. The relay continues within seconds, and
+running relays with the previous settings wait instead. It refuses another cluster or service while a
+leader with the stored settings runs. Without a difference, it does nothing.
 
 docs/operate/changing-settings.md has the rules, and what they cannot detect.`,
 		Example: `  walrelay accept
