@@ -21,7 +21,7 @@ const root = "../.."
 const (
 	readmeWords = 1_400
 	pageWords   = 3_200
-	userWords   = 53_000
+	userWords   = 55_000
 	manualWords = 80_000
 )
 
