@@ -58,6 +58,7 @@ type Filter struct {
 	EventIDs       []string
 	Keys           []string
 	AggregateTypes []string
+	AggregateIDs   []string
 	EventTypes     []string
 	Topics         []string
 	Reasons        []string
@@ -102,7 +103,7 @@ func (f *Filter) where(admin *Admin, alias string, others int) (string, []any) {
 		column string
 		values []string
 	}{
-		{alias + ".letter_key", keys}, {text(c.AggregateType), f.AggregateTypes}, {text(c.EventType), f.EventTypes},
+		{alias + ".letter_key", keys}, {text(c.AggregateType), f.AggregateTypes}, {text(c.AggregateID), f.AggregateIDs}, {text(c.EventType), f.EventTypes},
 		{alias + ".letter_topic", f.Topics}, {alias + ".letter_reason", f.Reasons}, {alias + ".letter_code", f.Codes},
 	} {
 		if some.values != nil {

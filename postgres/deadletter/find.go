@@ -20,26 +20,9 @@ type Record struct {
 // Find looks up an event id that is valid for its column. blockKeys is true if RELAY_POISON_SCOPE is
 // key. It requires only SELECT on the dead-letter table, which need not exist.
 func (st Store) Find(ctx context.Context, conn *pgx.Conn, info table.Info, eventID string, blockKeys bool) (r Record, err error) {
-	condition, err := st.UnpublishedSQL(ctx, conn, info) // its error explains a missing privilege
-	if err != nil {
+	admin, err := st.openReadOnly(ctx, conn, info, blockKeys)
+	if err != nil || admin == nil {
 		return r, err
-	}
-	if condition == "false" {
-		return r, nil
-	}
-
-	admin := Admin{outbox: *st.outbox, blockKeys: blockKeys, conn: conn, info: info}
-	why, err := st.readColumns(ctx, conn, info, &admin.schema)
-	if err != nil {
-		return r, err
-	}
-	if admin.schema.Columns == nil {
-		return r, &postgres.FatalError{Reason: why}
-	}
-
-	admin.schema.Keys = info.Model.Keys
-	if err := postgres.Query(ctx, conn, "SELECT "+indexedSQL(), admin.Table()).Scan(&admin.schema.indexed); err != nil {
-		return r, fmt.Errorf("look up the indexes of %s: %w", admin.Table(), err)
 	}
 
 	open, err := admin.List(ctx, Filter{EventIDs: []string{eventID}, Limit: 1})
@@ -59,6 +42,38 @@ func (st Store) Find(ctx context.Context, conn *pgx.Conn, info table.Info, event
 	}
 
 	return r, nil
+}
+
+// ListOpen is Admin.List with the requirements of Find.
+func (st Store) ListOpen(ctx context.Context, conn *pgx.Conn, info table.Info, f Filter, blockKeys bool) ([]Entry, error) {
+	admin, err := st.openReadOnly(ctx, conn, info, blockKeys)
+	if err != nil || admin == nil {
+		return nil, err
+	}
+	return admin.List(ctx, f)
+}
+
+// openReadOnly returns nil if there is no dead-letter table.
+func (st Store) openReadOnly(ctx context.Context, conn *pgx.Conn, info table.Info, blockKeys bool) (*Admin, error) {
+	condition, err := st.UnpublishedSQL(ctx, conn, info) // its error explains a missing privilege
+	if err != nil || condition == "false" {
+		return nil, err
+	}
+
+	admin := &Admin{outbox: *st.outbox, blockKeys: blockKeys, conn: conn, info: info}
+	why, err := st.readColumns(ctx, conn, info, &admin.schema)
+	if err != nil {
+		return nil, err
+	}
+	if admin.schema.Columns == nil {
+		return nil, &postgres.FatalError{Reason: why}
+	}
+
+	admin.schema.Keys = info.Model.Keys
+	if err := postgres.Query(ctx, conn, "SELECT "+indexedSQL(), admin.Table()).Scan(&admin.schema.indexed); err != nil {
+		return nil, fmt.Errorf("look up the indexes of %s: %w", admin.Table(), err)
+	}
+	return admin, nil
 }
 
 // Poison identifies an event that cannot be published.

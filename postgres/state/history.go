@@ -41,10 +41,17 @@ func (all Spans) Overlap(from, to time.Time) bool {
 	return slices.ContainsFunc(all, func(s Span) bool { return !to.Before(s.From) && (s.Until.IsZero() || !from.After(s.Until)) })
 }
 
-// OtherTopics returns the periods in which a leader of any shard had other topics or another format than this outbox, which
-// must come from setup.Routed.
-func (t Table) OtherTopics(shards []Record) (spans Spans) {
-	own := t.outbox.Choices.Profile
+// Era is a period in which the leaders of a shard had the same settings.
+type Era struct {
+	table.Profile
+	Span
+}
+
+// Eras are in no particular order. Those of different shards overlap.
+type Eras []Era
+
+// ErasOf returns the eras of all shards.
+func ErasOf(shards []Record) (eras Eras) {
 	for _, r := range shards {
 		var from time.Time
 		for i, p := range r.Earlier {
@@ -52,14 +59,22 @@ func (t Table) OtherTopics(shards []Record) (spans Spans) {
 			if r.Changes.Announced && i == len(r.Earlier)-1 {
 				span.Until = r.Now
 			}
-			if !own.SameTopics(p.Profile) {
-				spans = append(spans, span)
-			}
+			eras = append(eras, Era{p.Profile, span})
 			from = p.Until
 		}
 
-		if r.Current.Variables != nil && !own.SameTopics(r.Current) {
-			spans = append(spans, Span{From: from})
+		if r.Current.Variables != nil {
+			eras = append(eras, Era{r.Current, Span{From: from}})
+		}
+	}
+	return eras
+}
+
+// OtherTopics returns the periods in which a leader had other topics or another format than own.
+func (all Eras) OtherTopics(own table.Profile) (spans Spans) {
+	for _, era := range all {
+		if !own.SameTopics(era.Profile) {
+			spans = append(spans, era.Span)
 		}
 	}
 	return spans

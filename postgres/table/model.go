@@ -80,7 +80,7 @@ func (m Model) PendingSQL(row string) string {
 // SettleTarget describes the table for a settle.Settler.
 func (o *Outbox) SettleTarget(info Info) settle.Target {
 	target := settle.Target{Table: o.Table, Keys: info.Model.Keys, After: o.AfterPublish, Mark: info.MarkSQL(), Guard: o.GuardSQL("AND"),
-		Policies: info.RowSecurity, Generation: info.IDGeneration.SQL, Open: info.Model.PendingSQL, ByID: slices.Contains(info.indexed, info.Model.Keys.ID.Name)}
+		Policies: info.RowSecurity, Generation: info.IDGeneration.SQL, Open: info.Model.PendingSQL, ByID: info.IsIndexed(info.Model.Keys.ID.Name)}
 	if info.Layout.OrderedIDs {
 		target.MinRangeRows = cmp.Or(o.MinRangeRows, settle.MinRangeRows)
 	}

@@ -58,13 +58,18 @@ func (p Profile) MappedTopics() (topics []string) {
 	return topics
 }
 
+// TopicVariables returns the variables that, with the service, choose a row's topic.
+func TopicVariables() []string {
+	return []string{
+		"ROUTER_TOPIC", "ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME",
+		"OUTBOX_COLUMN_TOPIC", "OUTBOX_COLUMN_AGGREGATE_TYPE", "OUTBOX_COLUMN_EVENT_TYPE",
+	}
+}
+
 // SameTopics reports whether both profiles are known, and send each event to the same topic in the same format.
 func (p Profile) SameTopics(other Profile) bool {
-	for _, name := range []string{
-		"ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME", "ROUTER_FORMAT",
-		"OUTBOX_COLUMN_TOPIC", "OUTBOX_COLUMN_AGGREGATE_TYPE", "OUTBOX_COLUMN_EVENT_TYPE",
-	} {
-		if p.Value(name) != other.Value(name) {
+	for _, name := range append(TopicVariables(), "ROUTER_FORMAT") {
+		if name != "ROUTER_TOPIC" && p.Value(name) != other.Value(name) {
 			return false
 		}
 	}

@@ -3,6 +3,7 @@ package table
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -117,6 +118,9 @@ func (info Info) RestrictedTables() []string { return info.hidden }
 
 // HasKeyIndex reports whether an index starts with the row id or the event id, as marking requires.
 func (info Info) HasKeyIndex() bool { return len(info.indexed) > 0 }
+
+// IsIndexed reports whether the row id or event id column with this name leads an index.
+func (info Info) IsIndexed(column string) bool { return slices.Contains(info.indexed, column) }
 
 // CheckSnapshot verifies that the role can read every row. Streaming alone does not require that.
 func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, info Info) error {

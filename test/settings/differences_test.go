@@ -143,7 +143,7 @@ func TestPeriodsWithOtherTopics(t *testing.T) {
 
 		audit := newCandidate(t, "ROUTER_TOPIC=x")
 		var got string
-		for _, s := range state.For(audit.Outbox).OtherTopics([]state.Record{play(t, c.steps...).read(&audit)}) {
+		for _, s := range state.ErasOf([]state.Record{play(t, c.steps...).read(&audit)}).OtherTopics(audit.Outbox.Choices.Profile) {
 			got += "[" + minute(s.From) + "-" + minute(s.Until) + "]"
 		}
 		if got != c.want {

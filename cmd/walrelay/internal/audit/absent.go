@@ -67,7 +67,7 @@ func findAbsent(ctx context.Context, o Options, absent *Absent, topics []Topic) 
 	a.absent = absent
 	absent.oldest = reader.NoTime
 	for _, t := range topics {
-		a.report.Topics = append(a.report.Topics, Topic{Topic: t.Topic})
+		a.report.Topics = append(a.report.Topics, Topic{Topic: t.Topic, routings: []*routing{&a.routing}, isOwn: true})
 	}
 
 	if err := a.auditShard(ctx, shardSlot{count: 1}); err != nil {

@@ -36,11 +36,12 @@ const notOurs = -3
 func (a *audit) auditAll(ctx context.Context) error {
 	before := a.report
 	a.byValue = false
+	a.stored = nil
 	a.cutover = newCutover()
 
 	reread := len(a.fromStart)
 	err := a.auditShard(ctx, shardSlot{count: 1})
-	if err != nil {
+	if err != nil || a.only.isQuick() {
 		return err
 	}
 	if len(a.fromStart) > reread {
@@ -116,7 +117,7 @@ func (m *valueMatch) add(topic string, key uint64, value []byte, within uint64, 
 	if key == noKey && !m.seesAllKeys() { // shards divide such rows and records by their event id
 		return nil
 	}
-	if m.pass.audit.usesRegistry() {
+	if m.pass.audit.registry {
 		value = identity.WithoutSchemaID(value)
 	}
 

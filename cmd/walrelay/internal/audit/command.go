@@ -51,27 +51,28 @@ Run it with the relay's environment. It changes nothing, and the relay can keep 
 dead-lettered, discarded, on Kafka at a partition and offset, or missing. The exit code is then 0 only
 if the event is on Kafka as expected.
 
-Otherwise rows are selected by created_at, and --aggregate-id restricts them to one aggregate. The
+Otherwise rows are selected by created_at, and --key or --aggregate-id restricts them further. The
 Kafka user needs Read, Describe and DescribeConfigs on the topics. A large audit uses about 250 bytes
 per event in TMPDIR, or several passes if TMPDIR is not writable.
 
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
 finish. Events that retention or compaction may have removed, that an earlier publisher has sent
-without their id, or that were published with other topics or another format are unverified, and fail
-the audit only with --strict, or if it has other settings than the relay.
+without their id, or whose earlier topic cannot be checked are unverified, and fail the audit only with
+--strict, or if it has other settings than the relay.
 Duplicates and ordering do not affect the exit code.
 
-The audit needs about 80 MiB of memory, and the settings that the events were published with. Without
-DescribeConfigs, it cannot tell a lost record from an expired one. Without TMPDIR, it can fail above
-65,536 events. If the table has no created_at, it selects rows by published_at. It fails if a partition
-delivers no records for 30 s, or if a former leader answers for it. It has these limits:
+The audit needs about 80 MiB of memory. Without DescribeConfigs, it cannot tell a lost record from an
+expired one. Without TMPDIR, it can fail above 65,536 events. If the table has no created_at, it selects
+rows by published_at. It fails if a partition delivers no records for 30 s, or if a former leader
+answers for it. It has these limits:
 
   - It cannot see events whose rows are gone. Of the headers, it compares only those that identify the
     event.
   - It reports an event as missing if its topic was deleted or renamed, if its row was marked without
     being published, or if another producer's tombstone has removed its key and has expired too.
-  - It takes the time of a row's mark to find the topics and the format of that time. A row without a
-    mark is unverified if the relay has had others at any time since the row was created.
+  - If the relay has had other topics or another format, it also looks where the stored settings of a
+    row's time sent it. A row that it does not find there is unverified if that topic is gone or
+    unreadable, if a needed setting is masked or unrecorded, or if the row has no mark.
   - A row that was updated after publishing, or whose dead letter alone was corrected, is mismatched.
   - It assumes that your clocks agree within five minutes, and that a row is marked within an hour of
     being published. Otherwise it can wrongly report an event as missing.
@@ -101,8 +102,10 @@ delivers no records for 30 s, or if a former leader answers for it. It has these
 				return cli.Usagef("--event-id is empty")
 			case flags.Changed("aggregate-id") && o.AggregateID == "":
 				return cli.Usagef("--aggregate-id is empty")
-			case eventID != "" && (flags.Changed("since") || flags.Changed("until") || o.AggregateID != ""):
-				return cli.Usagef("--event-id cannot be combined with --since, --until or --aggregate-id")
+			case flags.Changed("key") && o.Key == "":
+				return cli.Usagef("--key is empty")
+			case eventID != "" && (flags.Changed("since") || flags.Changed("until") || o.AggregateID != "" || o.Key != ""):
+				return cli.Usagef("--event-id cannot be combined with --since, --until, --key or --aggregate-id")
 			case !since.Before(until.Time):
 				return cli.Usagef("--since must be before --until")
 			case o.Examples < 0 || o.Examples > 10_000:
@@ -121,6 +124,7 @@ delivers no records for 30 s, or if a former leader answers for it. It has these
 	since.Time = time.Now().Add(-24 * time.Hour)
 	flags := cmd.Flags()
 	flags.StringVar(&eventID, "event-id", "", "report only where the event with this `id` is")
+	flags.StringVar(&o.Key, "key", "", "audit only the rows with this record `key`")
 	flags.StringVar(&o.AggregateID, "aggregate-id", "", "audit only the rows of the aggregate with this `id`")
 	flags.Var(&since, "since", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.Lookup("since").DefValue = "24h"
@@ -130,7 +134,7 @@ delivers no records for 30 s, or if a former leader answers for it. It has these
 	flags.BoolVar(&o.IgnoreValues, "ignore-values", false, "do not compare values, for payloads that are updated or erased after publishing")
 	flags.BoolVar(&output.json, "json", false, "print one JSON object")
 	flags.SortFlags = false
-	cli.RefuseRepeats(cmd, "event-id", "aggregate-id")
+	cli.RefuseRepeats(cmd, "event-id", "key", "aggregate-id")
 	return cmd
 }
 
@@ -292,14 +296,22 @@ func printRepublishing(w io.Writer, r *Report, program string) {
 	case r.FirstMissing == "":
 		fmt.Fprintln(w, title, program, "replay --event-id ID,…")
 	default: // with an upper bound, a key could end on an older event
-		filter := "--from-id " + printer.ShellWord(r.FirstMissing)
-		if r.AggregateID != "" {
-			filter += " --aggregate-id " + printer.ShellWord(r.AggregateID)
-		}
+		filter := "--from-id " + printer.ShellWord(r.FirstMissing) + filterFlags(r.Key, r.AggregateID)
 		fmt.Fprintln(w, title, program, "replay", filter, "--dry-run")
 		fmt.Fprintln(w, "Check its counts, then run it without --dry-run. To keep the order, it also resends all later events,\n"+
 			"including those of other topics, and rows that were marked in order to skip them.")
 	}
+}
+
+// filterFlags returns the flags that select the same rows in another command.
+func filterFlags(key, aggregateID string) (flags string) {
+	if key != "" {
+		flags += " --key " + printer.ShellWord(key)
+	}
+	if aggregateID != "" {
+		flags += " --aggregate-id " + printer.ShellWord(aggregateID)
+	}
+	return flags
 }
 
 func printLimits(w io.Writer, limits []string) {

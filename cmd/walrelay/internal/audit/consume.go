@@ -1,11 +1,11 @@
 package audit
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/outbox/identity"
@@ -16,26 +16,31 @@ type topicPartition struct {
 	number int32
 }
 
-// consume reads every partition up to the end offset that it had after the table was read.
-func (c *consumer) consume(ctx context.Context) error {
+// consume reads the partitions up to the end offsets that they had after the table was read, or until done returns true.
+func (c *consumer) consume(ctx context.Context, partitions []*partition, done func() bool) error {
 	from := map[string]map[int32]kgo.Offset{}
 	unread := map[topicPartition]*partition{}
-	for _, part := range c.pass.partitions {
+	numbers := map[string][]int32{}
+	for _, part := range partitions {
 		if part.next >= part.end {
 			continue
 		}
 
-		name := c.names[part.topic]
+		name := c.topicOf(part).Topic
 		if from[name] == nil {
 			from[name] = map[int32]kgo.Offset{}
 		}
 
 		from[name][part.number] = kgo.NewOffset().At(part.next)
+		numbers[name] = append(numbers[name], part.number)
 		unread[topicPartition{name, part.number}] = part
 	}
 
+	c.client.ResumeFetchPartitions(numbers)
 	c.client.AddConsumePartitions(from)
-	for len(unread) > 0 {
+	defer c.client.RemoveConsumePartitions(numbers)
+
+	for len(unread) > 0 && !done() {
 		pollCtx, cancel := context.WithTimeout(ctx, idleTimeout)
 		fetches := c.client.PollFetches(pollCtx)
 		idle := pollCtx.Err() != nil && fetches.Empty()
@@ -50,16 +55,19 @@ func (c *consumer) consume(ctx context.Context) error {
 
 		var err error
 		fetches.EachPartition(func(f kgo.FetchTopicPartition) {
-			if f.Err != nil {
-				err = errors.Join(err, fmt.Errorf("read topic %s, partition %d: %w", f.Topic, f.Partition, f.Err))
-			}
-
 			part := unread[topicPartition{f.Topic, f.Partition}]
-			if err != nil || part == nil {
+			switch {
+			case part == nil:
 				return
+			case errors.Is(f.Err, kerr.TopicAuthorizationFailed) && !c.topicOf(part).isOwn:
+				c.topicOf(part).absent = true
+				part.next = part.end
+			case f.Err != nil:
+				err = errors.Join(err, fmt.Errorf("read topic %s, partition %d: %w", f.Topic, f.Partition, f.Err))
+			case err == nil:
+				err = c.addRecords(part, f.Records)
 			}
 
-			err = c.addRecords(part, f.Records)
 			if part.next >= part.end {
 				c.client.PauseFetchPartitions(map[string][]int32{f.Topic: {f.Partition}})
 				delete(unread, topicPartition{f.Topic, f.Partition})
@@ -117,17 +125,18 @@ func (c *consumer) addRecords(part *partition, records []*kgo.Record) error {
 }
 
 func (p *pass) addRecord(part *partition, r *kgo.Record) error {
-	id := p.audit.format.Read(r)
+	topic := &p.audit.report.Topics[part.topic]
+	id, otherSource := topic.identify(r)
 	entry := recordEntry{key: hashKey(r.Key), offset: r.Offset, timestamp: r.Timestamp.UnixMilli(), partition: part.index}
-	fingerprint := p.audit.fingerprint(id.ID, entry.key, r.Value, p.audit.usesRegistry() && len(r.Value) > 0 && r.Value[0] == 0)
+	fingerprint := p.audit.fingerprint(id.ID, entry.key, r.Value, p.audit.registry && len(r.Value) > 0 && r.Value[0] == 0)
 	if !p.shard.contains(entry.key, fingerprint.hash) {
 		return nil
 	}
 	if id.ID == nil {
-		p.audit.report.Topics[part.topic].withoutID++
+		topic.withoutID++
 	}
 
-	foreign := id.ID == nil || id.Source != nil && !bytes.Equal(id.Source, p.audit.source)
+	foreign := id.ID == nil || otherSource
 	entry.replayed = string(identity.Header(r, identity.ReplayedHeader)) == "true"
 	var err error
 	switch {

@@ -15,8 +15,9 @@ type rowEntry struct {
 	key       uint64 // see hashKey
 	label     labelRef
 	rank      int64 // increases in the order in which rows were written
-	topic     int32 // index into Report.Topics
+	topic     int32 // index into Report.Topics, or noTopic
 	partition int32 // from ROUTER_PARTITION, or anyPartition
+	candidacy candidacy
 }
 
 // anyPartition means that the row does not choose its partition.
@@ -67,9 +68,6 @@ func (a *audit) fingerprint(id []byte, key uint64, value []byte, hasSchemaID boo
 	}
 	return sortKey{maphash.Bytes(idSeed, id), content}
 }
-
-// usesRegistry reports whether the relay writes values in the Confluent wire format.
-func (a *audit) usesRegistry() bool { return a.o.Kafka.Schemas.URL != "" }
 
 // commitLSN returns the LSN in a record's position header (timeline/LSN/ordinal), or 0.
 func commitLSN(r *kgo.Record) uint64 {

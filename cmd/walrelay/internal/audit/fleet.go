@@ -130,11 +130,8 @@ func (s *auditSummary) print(w io.Writer, o Options, program string) error {
 	}
 
 	if len(s.rows) > 0 {
-		aggregate := ""
-		if o.AggregateID != "" {
-			aggregate = " --aggregate-id " + printer.ShellWord(o.AggregateID)
-		}
-		fmt.Fprintf(w, "\nTo list the events of a table: %s audit --since %s --until %s%s\n", program, since, o.Until.UTC().Format(time.RFC3339Nano), aggregate)
+		filter := filterFlags(o.Key, o.AggregateID)
+		fmt.Fprintf(w, "\nTo list the events of a table: %s audit --since %s --until %s%s\n", program, since, o.Until.UTC().Format(time.RFC3339Nano), filter)
 	}
 
 	printLimits(w, s.total.Limits)

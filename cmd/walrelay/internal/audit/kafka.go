@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/sink"
+	"walrelay/sink/kafkameta"
 	"walrelay/sink/seeds"
 )
 
@@ -35,7 +37,7 @@ type consumer struct {
 	pass   *pass
 	client *kgo.Client
 	admin  *kadm.Client
-	names  []string // parallel to report.Topics
+	names  []string // of the topics to read
 	total  int64    // offsets to read
 	read   atomic.Int64
 
@@ -56,16 +58,18 @@ func (p *pass) readKafka(ctx context.Context) error {
 	defer client.Close()
 
 	c := &consumer{pass: p, client: client, admin: kadm.NewClient(client), fetchBytes: minFetchBytes}
-	for _, t := range p.audit.report.Topics {
-		c.names = append(c.names, t.Topic)
-	}
-
 	if err := c.locate(ctx); err != nil {
 		return c.explain(err)
 	}
+	if len(c.names) == 0 {
+		return nil
+	}
+	if p.audit.only.isQuick() {
+		return cmp.Or(explainDenial(c.seek(ctx)), p.records.finish())
+	}
 
 	stopProgress := p.audit.o.Line.Follow(c.total, c.read.Load)
-	err = c.consume(ctx)
+	err = c.consume(ctx, p.partitions, func() bool { return false })
 	stopProgress()
 	if err != nil {
 		return explainDenial(err) // the brokers have answered, so the connection settings are right
@@ -140,13 +144,20 @@ func (c *consumer) locate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.locateTimeout)
 	defer cancel()
 
+	c.pass.topics = make([]topicLog, len(a.report.Topics))
+	if err := c.selectTopics(ctx); err != nil || len(c.names) == 0 { // no names would request all topics
+		return err
+	}
+
 	since := a.o.Since.UnixMilli() - clockSkew
 	if !a.rangeIsCreatedAt() {
 		since -= markDelay
 	}
 
-	unordered := a.o.Router.Timestamp != "" && a.o.Router.Timestamp != a.report.RangeColumn
-	if unordered {
+	isUnordered := func(t Topic) bool {
+		return slices.ContainsFunc(t.routings, func(r *routing) bool { return r.timestamp != "" && r.timestamp != a.report.RangeColumn })
+	}
+	if slices.ContainsFunc(a.report.Topics, isUnordered) {
 		since = 0
 	}
 
@@ -155,14 +166,19 @@ func (c *consumer) locate(ctx context.Context) error {
 		return fmt.Errorf("list the offsets at the start of the range: %w", err)
 	}
 
-	ends, err := c.listEndOffsets(ctx)
+	listEnds := c.listEndOffsets
+	if a.only.isQuick() { // it reports no event as missing
+		listEnds = func(ctx context.Context) (kadm.ListedOffsets, error) { return c.admin.ListEndOffsets(ctx, c.names...) }
+	}
+
+	ends, err := listEnds(ctx)
 	if err != nil {
 		return fmt.Errorf("list end offsets: %w", err)
 	}
 
 	configs, _ := c.admin.DescribeTopicConfigs(ctx, c.names...) // a failure is reported per topic
-	c.pass.topics = make([]topicLog, len(c.names))
-	for i, name := range c.names {
+	for i, topic := range a.report.Topics {
+		name := topic.Topic
 		if err := ends[name][-1].Err; len(ends[name]) == 0 || errors.Is(err, kerr.UnknownTopicOrPartition) {
 			a.report.Topics[i].absent = true
 			continue
@@ -171,7 +187,7 @@ func (c *consumer) locate(ctx context.Context) error {
 		}
 
 		t := &c.pass.topics[i]
-		*t = topicLog{policy: unknownPolicy(), unordered: unordered, partitioner: a.o.Kafka.Partitioner}
+		*t = topicLog{policy: unknownPolicy(), unordered: isUnordered(topic), partitioner: topic.routings[0].partitioner}
 
 		if config, err := configs.On(name, nil); err == nil && config.Err == nil {
 			t.policy = parsePolicy(config.Configs)
@@ -200,7 +216,7 @@ func (c *consumer) locate(ctx context.Context) error {
 	}
 
 	for _, part := range c.pass.partitions {
-		name := c.names[part.topic]
+		name := c.topicOf(part).Topic
 		if firsts[name][part.number].Timestamp < 0 {
 			c.pass.doubtSearch(part, starts[name][part.number].Offset, oldest[name][part.number], since)
 		}
@@ -208,6 +224,35 @@ func (c *consumer) locate(ctx context.Context) error {
 	}
 	return nil
 }
+
+// selectTopics sets c.names. It omits the earlier topics that the Kafka user may not describe, which would fail every request.
+func (c *consumer) selectTopics(ctx context.Context) error {
+	var earlier []string
+	for _, t := range c.pass.audit.report.Topics {
+		if t.isOwn {
+			c.names = append(c.names, t.Topic)
+		} else {
+			earlier = append(earlier, t.Topic)
+		}
+	}
+	if len(earlier) == 0 {
+		return nil
+	}
+
+	metadata, err := kafkameta.Request(earlier...).RequestWith(ctx, c.client)
+	if err != nil {
+		return fmt.Errorf("look up the earlier topics: %w", err)
+	}
+
+	for _, t := range metadata.Topics {
+		if t.Topic != nil && t.ErrorCode == 0 {
+			c.names = append(c.names, *t.Topic)
+		}
+	}
+	return nil
+}
+
+func (c *consumer) topicOf(part *partition) *Topic { return &c.pass.audit.report.Topics[part.topic] }
 
 // readLogStarts records where each partition currently begins. It returns the start offsets, and the first records.
 func (c *consumer) readLogStarts(ctx context.Context) (starts, oldest kadm.ListedOffsets, err error) {
@@ -225,7 +270,7 @@ func (c *consumer) readLogStarts(ctx context.Context) (starts, oldest kadm.Liste
 	}
 
 	for _, part := range c.pass.partitions {
-		name := c.names[part.topic]
+		name := c.topicOf(part).Topic
 		start := starts[name][part.number]
 		first := oldest[name][part.number]
 		if err := errors.Join(start.Err, first.Err); err != nil {

@@ -160,7 +160,12 @@ func (p *pass) countAbsent(ctx context.Context, e *keyEntry, history *keyHistory
 		history.lastRank = max(history.lastRank, e.rank)
 	}
 
-	cause := log.explainAbsence(&row, *history, p.audit.o.Until.UnixMilli(), now)
+	until := p.audit.o.Until.UnixMilli()
+	if p.audit.only != nil && l.created > 0 { // no later row was read
+		until = min(until, l.created)
+	}
+
+	cause := log.explainAbsence(&row, *history, until, now)
 	p.noteAbsence(e.topic, &row, cause)
 	if l.rerouted {
 		cause = otherTopics

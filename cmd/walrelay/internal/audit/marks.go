@@ -18,6 +18,7 @@ type marks struct {
 
 	changed time.Time // see state.Marking
 
+	history     state.Eras  // of the leaders' settings
 	otherTopics state.Spans // when a leader had other topics or another format than the audit
 }
 
@@ -38,22 +39,23 @@ func decideMarks(own checkpoint.AfterPublish, stored []state.Settings, hasPublis
 // dates reports whether a published_at, in Unix microseconds, tells when its row was sent.
 func (m marks) dates(publishedAt int64) bool { return !m.keeps && publishedAt > m.since.UnixMicro() }
 
-// rerouted reports whether a row may have been published with other topics or another format. A row without a mark
-// can have been published at any time since its creation.
-func (m marks) rerouted(row *reader.Row) bool {
-	from := row.PublishedAt
-	if from == reader.NoTime {
-		from = row.At
+// rerouted reports whether a row may have been marked with other topics or another format.
+func (m marks) rerouted(row *reader.Row) bool { return m.otherTopics.Overlap(markedBetween(row)) }
+
+// markedBetween returns the time of the mark twice. A row without one can have been published at any time since its creation.
+func markedBetween(row *reader.Row) (from, to time.Time) {
+	first := row.PublishedAt
+	if first == reader.NoTime {
+		first = row.At
 	}
-	if from == reader.NoTime {
-		from = 0
+	if first == reader.NoTime {
+		first = 0
 	}
-	return m.otherTopics.Overlap(time.UnixMicro(from), time.UnixMicro(row.PublishedAt))
+	return time.UnixMicro(first), time.UnixMicro(row.PublishedAt)
 }
 
 func (a *audit) readMarks(ctx context.Context, rd *reader.Reader) (marks, error) {
-	states := state.For(rd.Outbox)
-	records, err := states.ReadRecords(ctx, rd.Conn, rd.Server)
+	records, err := state.For(rd.Outbox).ReadRecords(ctx, rd.Conn, rd.Server)
 	if err != nil {
 		return marks{}, err
 	}
@@ -65,7 +67,8 @@ func (a *audit) readMarks(ctx context.Context, rd *reader.Reader) (marks, error)
 
 	m := decideMarks(a.o.AfterPublish, stored, rd.Server.HasPublishedAt)
 	if a.absent == nil { // a recovery must find each row with these settings, or publish it
-		m.otherTopics = states.OtherTopics(records)
+		m.history = state.ErasOf(records)
+		m.otherTopics = m.history.OtherTopics(rd.Outbox.Choices.Profile)
 	}
 
 	m.keeps = m.keeps || a.absent != nil

@@ -82,6 +82,12 @@ func (p *pass) matchGroup(ctx context.Context, g *group) error {
 		}
 	}
 
+	if p.hasCandidates {
+		if err := p.chooseCandidates(g); err != nil {
+			return err
+		}
+	}
+
 	if len(g.records) > 1 { // originals before replays, each in log order
 		slices.SortFunc(g.rows, func(a, b rowItem) int { return cmp.Compare(a.entry.rank, b.entry.rank) })
 		slices.SortFunc(g.records, compareRecords)
@@ -90,6 +96,7 @@ func (p *pass) matchGroup(ctx context.Context, g *group) error {
 	g.pairs = g.pairs[:0]
 	for i := range g.rows {
 		row := &g.rows[i]
+		p.audit.report.Topics[row.entry.topic].Rows++
 		g.pairs = append(g.pairs, pair{row, g.take(func(r *recordItem) bool { return p.difference(row, r) == "" })})
 	}
 
@@ -241,7 +248,12 @@ func (p *pass) countMatched(g *group, m pair) error {
 	topic := &p.audit.report.Topics[row.entry.topic]
 	topic.Found++
 	if only := p.audit.only; only != nil {
-		only.found = p.location(first.partition, first.offset)
+		l, err := p.labels.get(row.entry.label)
+		if err != nil {
+			return err
+		}
+		only.topics[string(l.rowID)] = topic.Topic
+		only.found[string(l.rowID)] = p.location(first.partition, first.offset)
 	}
 
 	if first.placement == repartitioned && row.entry.partition == anyPartition {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -44,13 +45,11 @@ func (p *pass) readTable(ctx context.Context) error {
 	p.audit.report.RangeColumn = rd.Time
 	p.audit.report.UnauditedPrefix = rd.MessagePrefix
 
-	s := tableScan{audit: p.audit, pass: p, integerIDs: rd.Server.Model.HasIntegerID(), topicIndex: map[string]int32{}, printed: time.Now()}
-	for i, topic := range p.audit.report.Topics {
-		s.topicIndex[topic.Topic] = int32(i)
+	s := p.newTableScan(rd, &p.audit.routing)
+	if err := s.run(ctx, rd, selection, func(row *reader.Row) error { return s.visit(ctx, row) }); err != nil {
+		return err
 	}
-
-	selection.OnWindow = s.showProgress
-	if err := rd.Scan(ctx, selection, func(row *reader.Row) error { return s.visit(ctx, row) }); err != nil {
+	if err := p.readStoredRoutings(ctx, selection); err != nil {
 		return err
 	}
 	if absent := p.audit.absent; absent != nil {
@@ -69,9 +68,6 @@ func (a *audit) openTable(ctx context.Context) (*reader.Reader, error) {
 
 func (a *audit) selectRows(ctx context.Context, rd *reader.Reader) (sel reader.Selection, err error) {
 	sel.AsPublished = true
-
-	// Only this format has created_at in the record value, which the audit compares.
-	sel.WithCreatedAt = a.format == identity.CloudEventsJSON
 	if a.only != nil {
 		sel.Indexed = a.only.where
 		sel.Published = "true"
@@ -93,13 +89,11 @@ func (a *audit) selectRows(ctx context.Context, rd *reader.Reader) (sel reader.S
 
 	at := "t." + postgres.Ident(rd.Time)
 	sel.Where = fmt.Sprintf("%s >= %s and %s < %s", at, rd.TimeLiteral(since), at, rd.TimeLiteral(a.o.Until))
-	if a.o.AggregateID != "" {
-		equal, err := rd.TextEquals("OUTBOX_COLUMN_AGGREGATE_ID", rd.Outbox.Columns.AggregateID, a.o.AggregateID)
-		if err != nil {
-			return sel, err
-		}
-		sel.Where += " and " + equal
+	matches, err := reader.Match{Key: a.o.Key, AggregateID: a.o.AggregateID}.SQL(rd)
+	if err != nil {
+		return sel, err
 	}
+	sel.Where = reader.And(sel.Where, matches)
 
 	ctx, cancel := postgres.WithTimeout(ctx)
 	defer cancel()
@@ -163,6 +157,7 @@ func (a *audit) keptRows(ctx context.Context, rd *reader.Reader) (string, error)
 
 // tableScan routes rows as the relay does, reusing its buffers.
 type tableScan struct {
+	*routing
 	audit      *audit
 	pass       *pass
 	integerIDs bool
@@ -175,6 +170,31 @@ type tableScan struct {
 	eventID  []byte
 }
 
+func (p *pass) newTableScan(rd *reader.Reader, r *routing) *tableScan {
+	s := &tableScan{routing: r, audit: p.audit, pass: p, integerIDs: rd.Server.Model.HasIntegerID(), topicIndex: map[string]int32{}, printed: time.Now()}
+	for i, topic := range p.audit.report.Topics {
+		s.topicIndex[topic.Topic] = int32(i)
+	}
+	return s
+}
+
+// run passes the selected rows to visit, without the marks that do not tell when they were sent.
+func (s *tableScan) run(ctx context.Context, rd *reader.Reader, selection reader.Selection, visit func(*reader.Row) error) error {
+	selection.OnWindow = s.showProgress
+
+	// Only this format has created_at in the record value, which the audit compares.
+	selection.WithCreatedAt = s.format == identity.CloudEventsJSON
+	return rd.Scan(ctx, selection, func(row *reader.Row) error {
+		if !s.audit.marks.dates(row.PublishedAt) {
+			row.PublishedAt = reader.NoTime
+			if !s.audit.rangeIsCreatedAt() {
+				row.At = reader.NoTime
+			}
+		}
+		return visit(row)
+	})
+}
+
 func (s *tableScan) showProgress(rows int) {
 	s.scanned += int64(rows)
 	due := time.Since(s.printed) > progressInterval
@@ -185,13 +205,6 @@ func (s *tableScan) showProgress(rows int) {
 }
 
 func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
-	if !s.audit.marks.dates(row.PublishedAt) {
-		row.PublishedAt = reader.NoTime
-		if !s.audit.rangeIsCreatedAt() {
-			row.At = reader.NoTime
-		}
-	}
-
 	if row.Rank == beforeHorizon {
 		return s.addEarlier(row)
 	}
@@ -210,17 +223,17 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 	}
 
 	if row.Published && s.route(row) {
-		return s.add(ctx, row, &s.routed)
+		return s.add(ctx, row, ownCandidate)
 	}
 
 	switch {
+	case row.Published && s.audit.marks.rerouted(row):
+		return s.addUnrouted(row)
 	case s.pass.shard.index != 0:
 		// Every shard's pass scans all rows, so count unpublished and unroutable ones only in the first.
-	case row.Published && s.audit.marks.rerouted(row):
-		s.audit.report.rerouted++
 	case row.Published:
 		s.audit.report.Unroutable++
-		l := s.label(row, &router.Record{Key: s.audit.router.Key(row.Event)})
+		l := s.label(row, &router.Record{Key: s.router.Key(row.Event)})
 		if list := &s.audit.report.Examples.Unroutable; s.audit.wantsExample(*list) {
 			*list = append(*list, l.example(Example{At: l.time()}))
 		}
@@ -230,40 +243,32 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 		if row.Excluded {
 			s.audit.report.Excluded++
 		}
-		if list := &s.audit.report.Examples.Unpublished; s.audit.o.AggregateID != "" && s.audit.wantsExample(*list) {
-			l := s.label(row, &router.Record{Key: s.audit.router.Key(row.Event)})
-			*list = append(*list, l.example(Example{Topic: s.audit.router.Known(row.Event), At: l.time()}))
+		if list := &s.audit.report.Examples.Unpublished; s.audit.o.AggregateID+s.audit.o.Key != "" && s.audit.wantsExample(*list) {
+			l := s.label(row, &router.Record{Key: s.router.Key(row.Event)})
+			*list = append(*list, l.example(Example{Topic: s.router.Known(row.Event), At: l.time()}))
 		}
 	}
 
 	return nil
 }
 
-func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record) (err error) {
-	topic, known := s.topicIndex[rec.Topic]
-	if !known {
-		topic = int32(len(s.audit.report.Topics))
-		s.topicIndex[rec.Topic] = topic
-		s.audit.report.Topics = append(s.audit.report.Topics, Topic{Topic: rec.Topic})
-	}
-
-	entry := rowEntry{key: hashKey(rec.Key), rank: s.rank(row), topic: topic, partition: anyPartition}
-	fingerprint := s.audit.fingerprint(s.identify(rec).ID, entry.key, rec.Value, s.audit.usesRegistry())
-	if only := s.audit.only; only != nil {
-		only.id = fingerprint.hash
-		only.key = entry.key
-	}
-	if !s.pass.shard.contains(entry.key, fingerprint.hash) {
-		return nil
-	}
-
-	s.audit.report.Topics[topic].Rows++
+// add adds the entry for s.routed.
+func (s *tableScan) add(ctx context.Context, row *reader.Row, kind candidacy) (err error) {
+	rec := &s.routed
+	entry := rowEntry{key: hashKey(rec.Key), rank: s.rank(row), topic: s.topicOf(rec.Topic), partition: anyPartition, candidacy: kind}
+	fingerprint := s.audit.fingerprint(s.identify(rec).ID, entry.key, rec.Value, s.registry)
 	if rec.Placed {
 		entry.partition = rec.Partition
 	}
 
 	l := s.label(row, rec)
-	if s.audit.reencoder != nil {
+	l.rerouted = l.rerouted && kind == ownCandidate
+	s.audit.only.add(&entry, fingerprint.hash, &l, rec.Topic)
+	if !s.pass.shard.contains(entry.key, fingerprint.hash) {
+		return nil
+	}
+
+	if s.registry && s.audit.reencoder != nil {
 		s.audit.reencoder.keepPayload(ctx, &l, rec)
 	}
 
@@ -272,12 +277,46 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 		return err
 	}
 
-	if s.audit.byValue {
+	if s.audit.byValue && kind == ownCandidate {
 		if err := s.pass.values.addAuditedRow(rec.Topic, &entry, rec.Value, fingerprint.hash, &l, row.PublishedAt); err != nil {
 			return err
 		}
 	}
 
+	return s.pass.rows.add(fingerprint, entry)
+}
+
+// topicOf returns the index of a topic in the report, and notes that this routing uses it.
+func (s *tableScan) topicOf(name string) int32 {
+	topics := &s.audit.report.Topics
+	i, known := s.topicIndex[name]
+	if !known {
+		i = int32(len(*topics))
+		s.topicIndex[name] = i
+		*topics = append(*topics, Topic{Topic: name})
+	}
+
+	if t := &(*topics)[i]; !slices.Contains(t.routings, s.routing) {
+		t.routings = append(t.routings, s.routing)
+		t.isOwn = t.isOwn || s.routing == &s.audit.routing
+	}
+	return i
+}
+
+// addUnrouted adds a row that only an earlier routing can give a record.
+func (s *tableScan) addUnrouted(row *reader.Row) (err error) {
+	l := s.label(row, &router.Record{Key: s.router.Key(row.Event)})
+	entry := rowEntry{key: hashKey(l.key), rank: s.rank(row), topic: noTopic}
+	fingerprint := s.audit.fingerprint(l.eventID, entry.key, nil, false)
+	if !s.pass.shard.contains(entry.key, fingerprint.hash) {
+		return nil
+	}
+
+	s.pass.hasCandidates = true
+	entry.label, err = s.pass.labels.add(&l)
+	if err != nil {
+		return err
+	}
 	return s.pass.rows.add(fingerprint, entry)
 }
 
@@ -319,7 +358,7 @@ func (s *tableScan) addOther(row *reader.Row) error {
 
 // route fills s.routed, and reports whether the row has a record.
 func (s *tableScan) route(row *reader.Row) bool {
-	return !row.Undecodable && s.audit.router.Route(row.Event, &s.routed) == nil
+	return !row.Undecodable && s.router.Route(row.Event, &s.routed) == nil
 }
 
 func (s *tableScan) rank(row *reader.Row) int64 {
@@ -340,9 +379,9 @@ func (s *tableScan) identify(rec *router.Record) identity.Identity {
 		s.expected.Headers = append(s.expected.Headers, kgo.RecordHeader(h))
 	}
 
-	id := s.audit.format.Read(&s.expected)
-	if s.audit.source == nil {
-		s.audit.source = bytes.Clone(id.Source)
+	id := s.format.Read(&s.expected)
+	if s.source == nil {
+		s.source = bytes.Clone(id.Source)
 	}
 	return id
 }

@@ -29,10 +29,7 @@ import (
 // adviceTimeout limits the wait for Kafka if the answer serves only a message.
 const adviceTimeout = 3 * time.Second
 
-// TopicVariables only choose a row's topic.
-var TopicVariables = []string{"ROUTER_TOPIC", "ROUTER_TOPIC_MAP", "ROUTER_TOPIC_REGEX", "ROUTER_TOPIC_RENAME"}
-
-// recordVariables decide, with TopicVariables and the service, which rows a command reads and where it expects their records.
+// recordVariables decide, with table.TopicVariables and the service, which rows a command reads and where it expects their records.
 var recordVariables = []string{
 	"KAFKA_BROKERS", "KAFKA_PARTITIONER", "OUTBOX_PENDING", "OUTBOX_COLUMN_PUBLISHED_AT", "OUTBOX_COLUMN_AGGREGATE_ID", "OUTBOX_COLUMN_PARTITION_KEY",
 	"ROUTER_FORMAT", "ROUTER_KEY_CONVERTER", "ROUTER_SCHEMA_REGISTRY_URL",
@@ -71,7 +68,7 @@ func WarnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Confi
 			if d.Variable == admission.ServiceVariable {
 				return last.Naming.Service == "" || outbox.Service == "" || isUnneeded(d.Variable)
 			}
-			return isUnneeded(d.Variable) || (!slices.Contains(TopicVariables, d.Variable) && !slices.Contains(recordVariables, d.Variable))
+			return isUnneeded(d.Variable) || (!slices.Contains(table.TopicVariables(), d.Variable) && !slices.Contains(recordVariables, d.Variable))
 		})
 		if len(differences) > 0 {
 			warning := printer.Escape(fmt.Sprintf("this command has other settings than the last relay of table %s: %s. %s", outbox.Table, differences, advice))

@@ -135,6 +135,14 @@ func (r *Reader) EventKey() (column, typ string, operators searchpath.Operators)
 	return r.ID, r.IDType(), r.IDOperators()
 }
 
+// HasEventIndex reports whether the column of EventKey leads an index.
+func (r *Reader) HasEventIndex() bool {
+	if name := r.Outbox.Columns.EventID; r.Server.HasColumn(name) {
+		return r.Server.IsIndexed(name)
+	}
+	return r.Server.IsIndexed(r.Outbox.Columns.ID)
+}
+
 // CheckValue returns a usage error if PostgreSQL cannot evaluate the typed literal that stands for a flag's value.
 func (r *Reader) CheckValue(ctx context.Context, flag, literal string) error {
 	_, err := postgres.QuerySimple(ctx, r.Conn.PgConn(), "/* walrelay:value */ select "+literal)
@@ -244,19 +252,4 @@ func (r *Reader) Close() {
 	if !r.borrowed {
 		postgres.Close(r.Conn.PgConn())
 	}
-}
-
-// TextEquals returns the condition that a column of row t has the value. setting is the variable that maps the column.
-func (r *Reader) TextEquals(setting, column, value string) (string, error) {
-	switch {
-	case !r.Server.HasColumn(column):
-		return "", &postgres.FatalError{
-			Reason: fmt.Sprintf("rows of table %s cannot be filtered by %q: %s is not mapped to a plain column", r.Outbox.Table, column, setting),
-			Remedy: "filter by time or event id",
-		}
-	case r.Server.Column(column).TypeOID == pgtype.BPCharOID:
-		// Records have the padded value, which a cast to text would trim. This matches both forms.
-		return fmt.Sprintf("t.%s = %s::bpchar", postgres.Ident(column), postgres.Literal(value)), nil
-	}
-	return fmt.Sprintf("t.%s::text = %s", postgres.Ident(column), postgres.Literal(value)), nil
 }

@@ -92,6 +92,7 @@ only some of the rows belong to --topic.`,
 	flags.StringVar(&f.filter.Rows.To, "to-id", "", "last row `id` to replay")
 	flags.StringVar(&f.since, "since", "", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.StringVar(&f.until, "until", "", "events created before this `time`")
+	flags.StringVar(&f.filter.Key, "key", "", "events with this record `key`: the partition key, or else the aggregate id")
 	flags.StringVar(&f.filter.AggregateType, "aggregate-type", "", "events with this aggregate `type`, as written in the table")
 	flags.StringVar(&f.filter.AggregateID, "aggregate-id", "", "events of the aggregate with this `id`")
 	flags.StringVar(&f.filter.EventType, "event-type", "", "events of this `type`, as written in the table")
@@ -100,12 +101,12 @@ only some of the rows belong to --topic.`,
 	flags.IntVar(&f.rate, "rate", 0, "maximum `events` per second (default no limit)")
 	flags.BoolVar(&f.dryRun, "dry-run", false, "show the number of events per topic and their age, without publishing")
 	flags.SortFlags = false
-	cli.RefuseRepeats(cmd, "from-id", "to-id", "since", "until", "aggregate-type", "aggregate-id", "event-type", "topic")
+	cli.RefuseRepeats(cmd, "from-id", "to-id", "since", "until", "key", "aggregate-type", "aggregate-id", "event-type", "topic")
 	return cmd
 }
 
 // filterFlags are the flags that select rows.
-var filterFlags = []string{"event-id", "from-id", "to-id", "since", "until", "aggregate-type", "aggregate-id", "event-type"}
+var filterFlags = []string{"event-id", "from-id", "to-id", "since", "until", "key", "aggregate-type", "aggregate-id", "event-type"}
 
 // check validates the flags and completes the filter. It rejects an empty value, which usually comes
 // from an unset shell variable and would select every row.
@@ -293,7 +294,7 @@ func (f *replayFlags) failure(s *Survey, r Result, err error) error {
 func (f *replayFlags) resumeCommand(rows Rows) string {
 	words := []string{"walrelay", "replay"}
 	for _, flag := range []struct{ name, value string }{
-		{"event-id", csvLine(f.filter.EventIDs)}, {"aggregate-type", f.filter.AggregateType},
+		{"event-id", csvLine(f.filter.EventIDs)}, {"key", f.filter.Key}, {"aggregate-type", f.filter.AggregateType},
 		{"aggregate-id", f.filter.AggregateID}, {"event-type", f.filter.EventType},
 		{"since", f.since}, {"until", f.until}, {"from-id", rows.From}, {"to-id", rows.To}, {"topic", f.topic},
 	} {

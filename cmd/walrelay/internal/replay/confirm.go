@@ -11,13 +11,14 @@ import (
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
+	"walrelay/postgres/table"
 )
 
 // warnOfSettings reports whether it has warned that the replay has other settings than the relay.
 func (f *replayFlags) warnOfSettings(ctx context.Context, stderr io.Writer, cfg config.Config) (bool, error) {
 	var unneeded []string
 	if f.topic != "" {
-		unneeded = cli.TopicVariables
+		unneeded = table.TopicVariables()
 	}
 	warning, err := cli.WarnOfOtherSettings(ctx, stderr, cfg, "Unless that is intended, use the relay's environment.", unneeded...)
 	return warning != "", err

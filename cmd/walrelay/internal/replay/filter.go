@@ -19,6 +19,7 @@ type Rows struct{ From, To string }
 type Filter struct {
 	Rows          Rows
 	EventIDs      []string // in any input format of the column's type
+	Key           string
 	AggregateType string
 	AggregateID   string
 	EventType     string
@@ -55,16 +56,12 @@ func (f *Filter) conditions(ctx context.Context, rd *reader.Reader) (selective, 
 		all = append(all, bounds...)
 	}
 
-	for _, text := range []struct{ setting, column, value string }{{"OUTBOX_COLUMN_AGGREGATE_TYPE", rd.Outbox.Columns.AggregateType, f.AggregateType},
-		{"OUTBOX_COLUMN_AGGREGATE_ID", rd.Outbox.Columns.AggregateID, f.AggregateID}, {"OUTBOX_COLUMN_EVENT_TYPE", rd.Outbox.Columns.EventType, f.EventType}} {
-		if text.value == "" {
-			continue
-		}
-		equal, err := rd.TextEquals(text.setting, text.column, text.value)
-		if err != nil {
-			return "", "", err
-		}
-		all = append(all, equal)
+	matches, err := reader.Match{Key: f.Key, AggregateType: f.AggregateType, AggregateID: f.AggregateID, EventType: f.EventType}.SQL(rd)
+	if err != nil {
+		return "", "", err
+	}
+	if matches != "" {
+		all = append(all, matches)
 	}
 
 	if !(f.Since.IsZero() && f.Until.IsZero()) && !rd.Server.HasColumn(rd.Outbox.Columns.CreatedAt) {

@@ -15,6 +15,7 @@ import (
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
+	"walrelay/postgres/table"
 	"walrelay/postgres/shard"
 	"walrelay/relay"
 )
@@ -70,7 +71,7 @@ first that no event waits for a missing topic, or events of other topics can be 
 			ctx, done := context.WithTimeout(ctx, timeout)
 			defer done()
 
-			unneeded := append([]string{"ROUTER_SERVICE", "ROUTER_KEY_CONVERTER", "ROUTER_SCHEMA_REGISTRY_URL", "KAFKA_PARTITIONER"}, cli.TopicVariables...)
+			unneeded := append([]string{"ROUTER_SERVICE", "ROUTER_KEY_CONVERTER", "ROUTER_SCHEMA_REGISTRY_URL", "KAFKA_PARTITIONER"}, table.TopicVariables()...)
 			if _, err := cli.WarnOfOtherSettings(ctx, cmd.ErrOrStderr(), cfg, "Give the new relays the settings of the old ones.", unneeded...); err != nil {
 				return err
 			}

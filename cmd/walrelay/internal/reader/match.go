@@ -1,0 +1,119 @@
+package reader
+
+import (
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/decoder"
+	"walrelay/postgres"
+	"walrelay/postgres/table"
+)
+
+// Match selects the rows that have every value that is set.
+type Match struct {
+	Key           string // the partition key, or the aggregate id if the row has none
+	AggregateType string
+	AggregateID   string
+	EventType     string
+}
+
+// SQL returns the condition on row t, or "" if no value is set.
+func (m Match) SQL(r *Reader) (string, error) {
+	c := r.Outbox.Columns
+	var all []string
+	for _, f := range []struct {
+		value, setting string
+		columns        []string
+	}{
+		{m.Key, "OUTBOX_COLUMN_PARTITION_KEY or OUTBOX_COLUMN_AGGREGATE_ID", r.KeyColumns()},
+		{m.AggregateType, "OUTBOX_COLUMN_AGGREGATE_TYPE", []string{c.AggregateType}},
+		{m.AggregateID, "OUTBOX_COLUMN_AGGREGATE_ID", []string{c.AggregateID}},
+		{m.EventType, "OUTBOX_COLUMN_EVENT_TYPE", []string{c.EventType}},
+	} {
+		if f.value == "" {
+			continue
+		}
+
+		text := r.TextSQL("t.", f.columns...)
+		if text == "" {
+			remedy := "filter by time or event id"
+			if r.TextSQL("", r.KeyColumns()...) != "" {
+				remedy = "filter by --key, time or event id"
+			}
+			return "", &postgres.FatalError{
+				Reason: fmt.Sprintf("rows of table %s cannot be filtered by %q: %s is not mapped to a column, or to a field of a JSON column",
+					r.Outbox.Table, f.columns[len(f.columns)-1], f.setting),
+				Remedy: remedy,
+			}
+		}
+
+		if literals := r.spellings(f.value, f.columns); len(literals) == 1 {
+			all = append(all, text+" = "+literals[0])
+		} else {
+			all = append(all, text+" in ("+strings.Join(literals, ", ")+")")
+		}
+	}
+	return strings.Join(all, " and "), nil
+}
+
+// KeyColumns returns the mappings of which the first that is not NULL is a row's record key.
+func (r *Reader) KeyColumns() []string {
+	if r.Outbox.IgnoresPartitionKey {
+		return []string{r.Outbox.Columns.AggregateID}
+	}
+	return []string{r.Outbox.Columns.PartitionKey, r.Outbox.Columns.AggregateID}
+}
+
+// TextSQL returns the first of the mapped values that is not NULL, as text that an index can hold. prefix precedes each
+// column's name. It returns "" if the table has none of them, or if one is a field of a column that may not hold JSON.
+func (r *Reader) TextSQL(prefix string, mappings ...string) string {
+	var values []string
+	for _, mapping := range mappings {
+		at, path := decoder.Locate(r.Server.Columns, mapping)
+		if at < 0 {
+			continue
+		}
+
+		c := r.Server.Columns[at]
+		name := prefix + postgres.Ident(c.Name)
+		switch {
+		case path == nil && c.TypeOID == pgtype.ByteaOID:
+			values = append(values, `('\x' || encode(`+name+", 'hex'))")
+		case path == nil:
+			values = append(values, name+"::text")
+		case c.TypeOID == pgtype.JSONBOID || c.TypeOID == pgtype.JSONOID:
+			values = append(values, "("+table.TextSQL(name, c.TypeOID, path)+")")
+		default:
+			return ""
+		}
+	}
+
+	if len(values) > 1 {
+		return "coalesce(" + strings.Join(values, ", ") + ")"
+	}
+	return strings.Join(values, "")
+}
+
+// spellings returns the literals that TextSQL can yield for a value as people type it.
+func (r *Reader) spellings(value string, mappings []string) (literals []string) {
+	all := []string{value}
+	for _, mapping := range mappings {
+		switch r.Server.Column(mapping).TypeOID {
+		case pgtype.BPCharOID: // records have the padded value, which a cast to text trims
+			all = append(all, strings.TrimRight(value, " "))
+		case pgtype.UUIDOID:
+			all = append(all, strings.ToLower(value))
+		case pgtype.ByteaOID:
+			all = append(all, `\x`+hex.EncodeToString([]byte(value)))
+		}
+	}
+
+	for _, text := range slices.Compact(all) {
+		literals = append(literals, postgres.Literal(text))
+	}
+	return literals
+}
