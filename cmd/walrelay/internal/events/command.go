@@ -40,9 +40,10 @@ The Kafka user needs Read and Describe on the topics. To see consumer groups, it
 If Kafka cannot be searched, the command still shows what PostgreSQL knows.
 
 A group that has passed a record may have failed to handle it: run "walrelay inbox list" on that consumer's
-database. An event whose row was deleted is listed only if it is a dead letter, with the time when it became one.
+database. An event whose row was deleted is listed only if it is a dead letter, with the time when it
+became one.
 
-The exit code is 1 if no event matches.`,
+--since defaults to seven days, except with --event-id. The exit code is 1 if no event matches.`,
 		Example: `  walrelay events --key 4711
   walrelay events --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay events --event-type OrderPaid --since 2h --json`,
@@ -69,9 +70,9 @@ The exit code is 1 if no event matches.`,
 	flags := cmd.Flags()
 	flags.StringVar(&q.Key, "key", "", "events with this record `key`: the partition key, or else the aggregate id")
 	flags.StringVar(&q.AggregateID, "aggregate-id", "", "events of the aggregate with this `id`")
-	flags.StringVar(&q.EventID, "event-id", "", "the event with this `id`, of any age")
+	flags.StringVar(&q.EventID, "event-id", "", "the event with this `id`")
 	flags.StringVar(&q.EventType, "event-type", "", "events of this `type`, as written in the table")
-	flags.Var(&since, "since", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago) (default 168h)")
+	flags.Var(&since, "since", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.IntVar(&q.Limit, "limit", 20, "the most `events` to list")
 	flags.BoolVar(&asJSON, "json", false, "print one JSON object")
 	flags.SortFlags = false
