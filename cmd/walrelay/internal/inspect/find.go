@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,9 +25,18 @@ type Candidate struct {
 	Refused  string       `json:"refused,omitempty"` // why it cannot be published; empty if it can
 	SetUp    bool         `json:"set_up,omitempty"`  // walrelay's tables exist for it
 
-	columns      string // names and types, for comparing tables
-	shortPayload bool
+	columns string // names and types, for comparing tables
+	doubt   doubt
 }
+
+// doubt ranks the candidates.
+type doubt int
+
+const (
+	noDoubt      doubt = iota
+	shortPayload       // its payload is a short varchar
+	genericNames       // see guess.Guess.Possibly
+)
 
 // findCandidates lists the tables that look like an outbox, publishable ones first. Of the
 // settings in environ, it uses only the one that can make a table publishable.
@@ -51,40 +61,34 @@ func findCandidates(ctx context.Context, conn *pgx.Conn, environ []string) ([]Ca
 	for _, t := range tables {
 		t.Given = given
 		g := guess.Of(t)
-		if why := g.Likely(t); why != "" {
-			all = append(all, Candidate{
-				Table:        t.Name,
-				Name:         t.Name.String(),
-				Evidence:     why,
-				Refused:      g.Refused,
-				SetUp:        slices.Contains(setUp, t.Name),
-				columns:      shape(t),
-				shortPayload: g.ShortPayload,
-			})
+		c := Candidate{Table: t.Name, Name: t.Name.String(), Evidence: g.Likely(t), Refused: g.Refused, SetUp: slices.Contains(setUp, t.Name), columns: shape(t)}
+		switch {
+		case c.Evidence == "":
+			c.Evidence = g.Possibly(t)
+			c.doubt = genericNames
+		case g.ShortPayload:
+			c.doubt = shortPayload
+		}
+
+		if c.Evidence != "" {
+			all = append(all, c)
 		}
 	}
 
-	slices.SortStableFunc(all, func(a, b Candidate) int { return strings.Compare(a.Refused, b.Refused) })
+	slices.SortStableFunc(all, func(a, b Candidate) int {
+		return cmp.Or(strings.Compare(a.Refused, b.Refused), cmp.Compare(a.doubt, b.doubt))
+	})
 	return all, nil
 }
 
-// likeliest returns the names of the publishable tables. Those whose payload is a short varchar count only if there is no other.
-func likeliest(all []Candidate) []string {
-	var usual, short []string
+// likeliest returns the names of the publishable tables with the least doubt. It takes the result of findCandidates.
+func likeliest(all []Candidate) (names []string) {
 	for _, c := range all {
-		switch {
-		case c.Refused != "":
-		case c.shortPayload:
-			short = append(short, c.Name)
-		default:
-			usual = append(usual, c.Name)
+		if c.Refused == "" && c.doubt == all[0].doubt {
+			names = append(names, c.Name)
 		}
 	}
-
-	if len(usual) == 0 {
-		return short
-	}
-	return usual
+	return names
 }
 
 func shape(t guess.Table) string {

@@ -136,3 +136,22 @@ func TestAuditLogIsNoLikelyOutbox(t *testing.T) {
 		t.Errorf("it looks like an outbox because of %s", why)
 	}
 }
+
+func TestTableWithGenericNamesIsPossiblyAnOutbox(t *testing.T) {
+	for _, c := range []struct {
+		table Table
+		want  bool
+	}{
+		{describe(t, "payment_events", "id uuid | pk", "order_id text", "type text", "body jsonb", "sent_at timestamp with time zone"), true},
+		{describe(t, "dispatches", "id bigint | pk serial", "type text", "data jsonb", "processed_at timestamp with time zone"), true},
+		{describe(t, "messages", "id bigint | pk serial", "content jsonb", "sent_at timestamp with time zone"), true},
+		{describe(t, "domain_events", "id uuid | pk", "type text", "data jsonb"), true},
+		{describe(t, "products", "id bigint | pk serial", "type text", "data jsonb"), false},
+		{describe(t, "audit_events", "id bigint | pk serial", "event_type text", "message character varying(255)"), false},
+	} {
+		g := Of(c.table)
+		if why := g.Possibly(c.table); (why != "") != c.want {
+			t.Errorf("%s: the evidence is %q", c.table.Name, why)
+		}
+	}
+}

@@ -126,22 +126,19 @@ func (g *guesser) warnUnmapped() {
 
 // Likely returns the evidence that the table is an outbox, or "" if there is none.
 func (g *Guess) Likely(t Table) string {
-	has := func(role string) bool {
-		return slices.ContainsFunc(g.Columns, func(f Finding) bool { return slices.Contains(strings.Split(f.Roles, ", "), role) })
-	}
 	name := normalise(t.Name.Name)
 	switch {
 	case g.Library != "":
 		return "the columns of " + g.Library
 	case strings.Contains(name, "outbox"):
 		return "its name"
-	case g.Refused != "", !has("payload"), g.ShortPayload && !g.payloadGiven:
+	case g.Refused != "", !g.maps("payload"), g.ShortPayload && !g.payloadGiven:
 		return ""
 	}
 
-	types := t.has("eventtype") || t.has("eventname") || t.has("aggregatetype") || t.has("messagetype") || has("topic")
-	keys := has("aggregate id") || has("key") || t.has("eventid") || t.has("messageid")
-	sent := has("published at") || has("state")
+	types := t.has("eventtype") || t.has("eventname") || t.has("aggregatetype") || t.has("messagetype") || g.maps("topic")
+	keys := g.maps("aggregate id") || g.maps("key") || t.has("eventid") || t.has("messageid")
+	sent := g.maps("published at") || g.maps("state")
 	switch {
 	case types && sent && (keys || strings.Contains(name, "event") || strings.Contains(name, "message")):
 		return "event columns and a delivery status"
@@ -150,4 +147,28 @@ func (g *Guess) Likely(t Table) string {
 	}
 
 	return ""
+}
+
+// Possibly is like Likely for a table whose column names are generic, such as type and body.
+func (g *Guess) Possibly(t Table) string {
+	if g.Refused != "" || !g.maps("payload") || g.ShortPayload {
+		return ""
+	}
+
+	name := normalise(t.Name.Name)
+	named := strings.Contains(name, "event") || strings.Contains(name, "message")
+	typed := g.maps("event type")
+	sent := g.maps("published at") || g.maps("state")
+	switch {
+	case sent && (typed || named):
+		return "a payload and a delivery status"
+	case typed && named:
+		return "a payload and a type"
+	}
+	return ""
+}
+
+// maps reports whether a column has the role.
+func (g *Guess) maps(role string) bool {
+	return slices.ContainsFunc(g.Columns, func(f Finding) bool { return slices.Contains(strings.Split(f.Roles, ", "), role) })
 }
