@@ -3,10 +3,12 @@ package retention
 import (
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
 
+	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
 
@@ -138,14 +140,43 @@ func TestErasingWithoutPrivilege(t *testing.T) {
 	r.Stop(t)
 }
 
-// The code blocks of the manual's page remove one customer's data from the database, and nobody else's.
-func TestErasureAsInTheManual(t *testing.T) {
-	t.Parallel()
+// erase runs the shell commands of the manual's page, with other values for some of its variables. It returns the page's SQL.
+func erase(t *testing.T, f *fixture.Fixture, variables string) (sql string) {
+	t.Helper()
+	if _, err := exec.LookPath("psql"); err != nil {
+		harness.Skip(t, t.Name(), "psql is not installed")
+	}
+
 	page, err := os.ReadFile("../../../docs/operate/erasure.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 
+	script := "set -e\n"
+	for _, block := range regexp.MustCompile("(?s)```(sh|sql)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
+		if block[1] == "sql" {
+			sql += block[2]
+		} else {
+			script += block[2] + variables + "\n"
+		}
+	}
+
+	programs := t.TempDir()
+	if err := os.Symlink(fixture.Build(t), filepath.Join(programs, "walrelay")); err != nil {
+		t.Fatal(err)
+	}
+
+	shell := exec.CommandContext(t.Context(), "sh", "-c", script)
+	shell.Env = append(f.Environ(), "ADMIN="+f.DB.URL(), "PATH="+programs+":"+os.Getenv("PATH"))
+	if out, err := shell.CombinedOutput(); err != nil {
+		t.Fatalf("%v:\n%s", err, out)
+	}
+	return sql
+}
+
+// The code blocks of the manual's page remove one customer's data from the database, and nobody else's.
+func TestErasureAsInTheManual(t *testing.T) {
+	t.Parallel()
 	f := fixture.New(t)
 	r := f.Relay(t).Ready(t)
 	for _, key := range []string{"customer-42", "customer-43"} {
@@ -154,13 +185,7 @@ func TestErasureAsInTheManual(t *testing.T) {
 		insertMails(t, f, key, "NULL", 1) // blocked
 	}
 
-	for _, block := range regexp.MustCompile("(?s)```(sh|sql)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
-		if block[1] == "sql" {
-			f.DB.Exec(t, block[2])
-		} else {
-			f.Walrelay(t, 0, strings.Fields(block[2])[1:]...)
-		}
-	}
+	f.DB.Exec(t, erase(t, f, `person="aggregate_id = 'customer-42'"`))
 	f.Events(t, 3)
 	r.Stop(t)
 
@@ -179,4 +204,30 @@ func TestErasureAsInTheManual(t *testing.T) {
 		t.Errorf("the last values are %q, want a tombstone only for customer-42", last)
 	}
 	f.Walrelay(t, 0, "audit")
+}
+
+// The events of an existing table have the key of an order, and name the person only in their payload.
+func TestErasureByAFieldOfAnExistingTable(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Bare(), fixture.Superuser(), fixture.Set("OUTBOX_TABLE", "payment_events"), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "id"),
+		fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_ID", "order_id"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "type"),
+		fixture.Set("OUTBOX_COLUMN_PAYLOAD", "body"), fixture.Set("OUTBOX_COLUMN_PUBLISHED_AT", "sent_at"), fixture.Set("ROUTER_TOPIC", "{service}.{type}"))
+	f.DB.Exec(t, `CREATE TABLE payment_events (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), order_id text NOT NULL, type text NOT NULL, body jsonb NOT NULL,
+		created_at timestamptz NOT NULL DEFAULT now(), sent_at timestamptz)`)
+	f.Walrelay(t, 0, "migrate", "up")
+
+	r := f.Relay(t).Ready(t)
+	f.DB.Exec(t, `INSERT INTO payment_events (order_id, type, body)
+		SELECT customer || type, type, jsonb_build_object('customer_id', customer, 'mail', customer || '@example.com')
+		FROM generate_series(42, 43) customer, unnest(ARRAY['paid', 'no topic']) type`)
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0 2",
+		"SELECT count(*) || ' ' || (SELECT count(*) FROM payment_events_dead_letter) FROM payment_events WHERE sent_at IS NULL")
+
+	erase(t, f, `person="body ->> 'customer_id' = '42'" table=payment_events event_id=id published="sent_at IS NOT NULL" personal=body`)
+	r.Stop(t)
+	for table, want := range map[string]string{"payment_events": "43 43", "payment_events_dead_letter": "43"} {
+		if got := f.DB.Text(t, `SELECT string_agg(substring(t::text FROM '(\d+)@example'), ' ') FROM `+table+" t"); got != want {
+			t.Errorf("%s has the addresses of %q, want %q", table, got, want)
+		}
+	}
 }
