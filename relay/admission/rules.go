@@ -179,7 +179,11 @@ func (c Candidate) missingVariables(last state.Record) (missing Differences) {
 		case leavesKeep && d.Variable == "OUTBOX_COLUMN_PUBLISHED_AT" && c.Info.HasOwnMarks(c.Outbox.Columns.PublishedAt): // migrate mark prints that value
 		case d.Variable == "OUTBOX_PUBLISHED" && !slices.ContainsFunc(table.StatusColumns(d.Stored), c.hasColumn): // its columns were dropped
 		default:
-			missing = append(missing, Difference{Variable: d.Variable, Stored: d.Stored, Fix: "restore the last leader's " + d.Variable})
+			d := Difference{Variable: d.Variable, Stored: d.Stored, Fix: "restore the last leader's " + d.Variable}
+			if !d.isPrintable() {
+				d.Fix += " from its deployment (the stored value is incomplete)"
+			}
+			missing = append(missing, d)
 		}
 	}
 	return missing

@@ -91,7 +91,7 @@ func TestAdviceNamesTheSettingToRestore(t *testing.T) {
 	for steps, want := range map[string]string{
 		"deploy a ROUTER_TOPIC=x ROUTER_TOPIC_ALLOW=x*; deploy b": "restore ROUTER_TOPIC=x, and restore ROUTER_TOPIC_ALLOW='x*'",
 		"deploy a ROUTER_HEADERS=id,kind={event_type}; deploy b":  "restore ROUTER_HEADERS=id,kind={event_type}",
-		"deploy a ROUTER_HEADERS=id,token=secret; deploy b":       "restore the last leader's ROUTER_HEADERS",
+		"deploy a ROUTER_HEADERS=id,token=secret; deploy b":       "restore the last leader's ROUTER_HEADERS from its deployment",
 
 		"deploy a ROUTER_SCHEMA_REGISTRY_URL=https://u:secret@r; deploy b":  "restore the last leader's ROUTER_SCHEMA_REGISTRY_URL",
 		"deploy a ROUTER_TOPIC_ALLOW=x; stored-by 7abde496; deploy b":       "restore the last leader's ROUTER_TOPIC_ALLOW",

@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -219,4 +220,13 @@ func TestPreflightListsEverything(t *testing.T) {
 			t.Errorf("the output lacks %s:\n%s", want, b.Log())
 		}
 	}
+
+	// The guide grants that ACL on the topics, and runs the command as a superuser.
+	page, err := os.ReadFile("../../../../docs/guide/production.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	acl := regexp.MustCompile(`--resource-pattern-type prefixed --topic .*`).FindString(b.Log())
+	fixture.Contains(t, strings.ReplaceAll(string(page), "\\\n  ", ""), acl+"\nDATABASE_URL=$ADMIN walrelay compare\n")
 }

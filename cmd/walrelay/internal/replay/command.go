@@ -73,7 +73,7 @@ only some of the rows belong to --topic.`,
   walrelay replay --aggregate-type Order --aggregate-id 42
   walrelay replay --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay replay --since 2026-01-31T08:00:00Z --until 2026-01-31T09:30:00Z --rate 500
-  walrelay replay --all --topic orders.rebuild      # every published row in the table`,
+  walrelay replay --all --topic shop.rebuild        # every published row in the table`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := f.check(cmd); err != nil {

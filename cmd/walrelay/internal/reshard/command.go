@@ -15,8 +15,8 @@ import (
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
-	"walrelay/postgres/table"
 	"walrelay/postgres/shard"
+	"walrelay/postgres/table"
 	"walrelay/relay"
 )
 
