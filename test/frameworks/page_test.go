@@ -113,7 +113,7 @@ func consumerGrant(t *testing.T) string {
 func TestProjectsFitTheManual(t *testing.T) {
 	consumerGrant(t)
 	sinkProperties(t)
-	for _, s := range []stack{springBoot, django, sqlAlchemy, rails, gorm, pgxGoose, golangMigrate, liquibase, knex} {
+	for _, s := range []stack{springBoot, django, sqlAlchemy, rails, gorm, pgxGoose, golangMigrate, liquibase, knex, prisma} {
 		readRecipe(t, s.heading).render(t, s.project)
 	}
 }

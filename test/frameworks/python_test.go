@@ -78,6 +78,19 @@ func TestSQLAlchemy(t *testing.T) {
 		p.fails(t, p.owner, alembic+"check", "('remove_table', Table('outbox_dead_letter'", "('remove_column', None, 'outbox', Column('published_at'")
 	})
 
+	t.Run("a table of the service, after migrate mark", func(t *testing.T) {
+		const model = "class Payment(Base):\n    __tablename__ = 'payments'\n    id: Mapped[str] = mapped_column(primary_key=True)\n    payload: Mapped[str]\n\n"
+		p := newProject(t, sqlAlchemy.with(edit{"class OutboxEvent(Base):", model + "class OutboxEvent(Base):"}))
+		p.run(t, p.owner, p.migrate)
+		p.DB.Exec(t, "CREATE TABLE payments (id varchar PRIMARY KEY, payload varchar NOT NULL); ALTER TABLE payments OWNER TO "+p.owner)
+		output := p.run(t, p.owner, `export DATABASE_URL=$ADMIN OUTBOX_TABLE=payments REPLICATION_PUBLICATION=payments ROUTER_TOPIC=payments
+			export OUTBOX_COLUMN_EVENT_ID=- OUTBOX_COLUMN_AGGREGATE_TYPE=- OUTBOX_COLUMN_AGGREGATE_ID=- OUTBOX_COLUMN_EVENT_TYPE=-
+			walrelay migrate mark; walrelay migrate up`)
+		fixture.Contains(t, output, "published_at, created_at, walrelay_order", "frameworks.md#other-migration-tools")
+		p.expect(t, "0", "SELECT count(*) FROM payments_dead_letter")
+		fixture.Contains(t, p.run(t, p.owner, alembic+"check"), "No new upgrade operations detected")
+	})
+
 	t.Run("create_all", func(t *testing.T) {
 		p := newProject(t, sqlAlchemy)
 		p.run(t, p.owner, python+`-c 'import events, orders; orders.Base.metadata.create_all(orders.engine)'`)

@@ -26,7 +26,7 @@ type Step struct {
 // Plan is what remains to be done for a table.
 type Plan struct {
 	Steps       []Step
-	Warning     string // what the steps can break; empty if they add no column
+	Warning     string // what the steps can break; empty if they add no column or index
 	Notes       []string
 	PublishedAt string // the value for OUTBOX_COLUMN_PUBLISHED_AT
 	DeletesRows bool   // the application may delete its rows, which polling would miss
@@ -128,12 +128,18 @@ func (in inputs) columnsStep() Step {
 }
 
 func (in inputs) warning() string {
-	if len(in.newColumns()) == 0 {
+	const generated = "A tool that generates migrations from your models, such as Alembic or Prisma, drops what they lack: " +
+		"make it ignore the new columns and indexes (docs/events/frameworks.md#other-migration-tools)."
+	switch {
+	case len(in.newColumns()) > 0:
+	case len(in.indexes) > 0:
+		return generated
+	default:
 		return ""
 	}
 
 	text := fmt.Sprintf("Table %s gets new columns: %s. A logical subscriber of the table stops until it has them too. COPY without a column list "+
-		"fails, and a statement that was prepared with * must be prepared again.", in.table, strings.Join(in.newColumns(), ", "))
+		"fails, and a statement that was prepared with * must be prepared again. %s", in.table, strings.Join(in.newColumns(), ", "), generated)
 	if in.droppedMark != nil {
 		return fmt.Sprintf("Warning: %v. %s", in.droppedMark, text)
 	}

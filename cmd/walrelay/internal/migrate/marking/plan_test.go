@@ -31,3 +31,18 @@ func TestLongPartitionNamesGiveDistinctIndexNames(t *testing.T) {
 		t.Errorf("got %q and %q", a, b)
 	}
 }
+
+func TestWarningOfGeneratedMigrations(t *testing.T) {
+	for name, c := range map[string]struct {
+		in   inputs
+		want bool
+	}{
+		"a column":    {inputs{addOrder: true}, true},
+		"an index":    {inputs{indexes: []index{{}}}, true},
+		"only grants": {inputs{grants: []string{"GRANT"}}, false},
+	} {
+		if warning := c.in.warning(); strings.Contains(warning, "generates migrations") != c.want {
+			t.Errorf("%s: the warning is %q", name, warning)
+		}
+	}
+}
