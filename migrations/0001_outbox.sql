@@ -22,7 +22,8 @@ create table {{.TableSQL}} (
 [topic]   {{.Col.Topic}} text,
 [partition_key]   -- If set, it overrides the Kafka record key.
 [partition_key]   {{.Col.PartitionKey}} text,
-[created_at]   {{.Col.CreatedAt}} timestamptz not null default now(),
+[created_at]   -- Unlike now(), this time does not go back among the events of an entity that each writer locks first.
+[created_at]   {{.Col.CreatedAt}} timestamptz not null default clock_timestamp(),
 [published_at]   -- By default, walrelay sets this once Kafka has acknowledged the event. Leave it NULL in an INSERT,
 [published_at]   -- or the event is never published.
 [published_at]   {{.Col.PublishedAt}} timestamptz,

@@ -33,7 +33,8 @@ create table {{.TableSQL}} (
 [partition_key]   -- If set, it overrides the Kafka record key.
 [partition_key]   {{.Col.PartitionKey}} text,
   -- Determines the partition. The application should not set it.
-  {{.Col.CreatedAt}} timestamptz not null default now(),
+  -- Unlike now(), this time does not go back among the events of an entity that each writer locks first.
+  {{.Col.CreatedAt}} timestamptz not null default clock_timestamp(),
 [published_at]   -- By default, walrelay sets this once Kafka has acknowledged the event. Leave it NULL in an INSERT,
 [published_at]   -- or the event is never published.
 [published_at]   {{.Col.PublishedAt}} timestamptz,
@@ -47,7 +48,7 @@ alter sequence {{.SequenceSQL}} owned by {{.TableSQL}}.{{.Col.ID}};
 [published_at] create index {{.UnpublishedIndex}} on {{.TableSQL}} ({{.Col.ID}})
 [published_at]   where {{.Col.PublishedAt}} is null;
 
--- Create the partitions from yesterday, for transactions that began before midnight, to {{.DaysAhead}} days ahead.
+-- Create the partitions from yesterday, for writers that supply an earlier time, to {{.DaysAhead}} days ahead.
 -- Each is vacuumed after a fixed number of dead rows. Vacuum does not truncate its empty pages, because that
 -- takes an ACCESS EXCLUSIVE lock.
 do $walrelay$

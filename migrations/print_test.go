@@ -132,10 +132,11 @@ func loadReleased(t *testing.T, name string, o Options, more ...string) Migratio
 }
 
 // All releases record the same checksum for a numbered migration, so it must have the same effect in all of them.
-// The two exceptions are those that Up also applies to an existing database.
+// Up also applies the first two exceptions to an existing database. The default of created_at changes only in new tables.
 func TestNumberedMigrationsKeepTheirEffect(t *testing.T) {
 	exceptions := strings.NewReplacer(releasedChannel, safeChannel,
-		`check (jsonb_typeof("headers") = 'object')`, fmt.Sprintf(relaxedHeadersCheck, `"headers"`))
+		`check (jsonb_typeof("headers") = 'object')`, fmt.Sprintf(relaxedHeadersCheck, `"headers"`),
+		`"created_at" timestamptz not null default now()`, `"created_at" timestamptz not null default clock_timestamp()`)
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		for _, partitioned := range []bool{false, true} {
 			o := defaults(t)

@@ -43,11 +43,7 @@ func BenchmarkAppend(b *testing.B) {
 func BenchmarkAppendAll1000(b *testing.B) {
 	conn := benchTable(b)
 	events := appender(b)
-	drafts := make([]outbox.Draft, 1000)
-	for i := range drafts {
-		drafts[i] = outbox.Draft{AggregateType: "Order", AggregateID: "42", EventType: "OrderCreated", Payload: order{i, "9.90", []int{1, 2, 3}}}
-	}
-
+	drafts := orderDrafts(1000)
 	harness.Compare(b, func() error {
 		_, err := conn.CopyFrom(b.Context(), pgx.Identifier{"public", "outbox"}, []string{"event_id", "aggregate_type", "aggregate_id", "event_type", "payload"},
 			pgx.CopyFromSlice(len(drafts), func(i int) ([]any, error) {
@@ -65,4 +61,30 @@ func benchTable(b *testing.B) *pgx.Conn {
 	db := harness.Postgres(b).Database(b)
 	db.Exec(b, table)
 	return db.Connect(b)
+}
+
+// A volatile default keeps COPY from inserting rows in batches. The baseline is AppendAll on a table whose created_at defaults to now().
+func BenchmarkClockTimestampInAppendAll1000(b *testing.B) {
+	events := appender(b)
+	drafts := orderDrafts(1000)
+	appendTo := func(conn *pgx.Conn) func() error {
+		return func() error {
+			_, err := events.AppendAll(b.Context(), conn, drafts)
+			return err
+		}
+	}
+
+	baseline := benchTable(b)
+	if _, err := baseline.Exec(b.Context(), "ALTER TABLE outbox ALTER created_at SET DEFAULT now()"); err != nil {
+		b.Fatal(err)
+	}
+	harness.Compare(b, appendTo(baseline), appendTo(benchTable(b)))
+}
+
+func orderDrafts(n int) []outbox.Draft {
+	drafts := make([]outbox.Draft, n)
+	for i := range drafts {
+		drafts[i] = outbox.Draft{AggregateType: "Order", AggregateID: "42", EventType: "OrderCreated", Payload: order{i, "9.90", []int{1, 2, 3}}}
+	}
+	return drafts
 }

@@ -21,7 +21,7 @@ func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
 
 const table = `CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, event_id uuid NOT NULL UNIQUE, aggregate_type text NOT NULL,
 	aggregate_id text NOT NULL, event_type text NOT NULL, payload jsonb, headers jsonb, topic text, ` +
-	`partition_key text, created_at timestamptz NOT NULL DEFAULT now())`
+	`partition_key text, created_at timestamptz NOT NULL DEFAULT clock_timestamp())`
 
 func appender(t testing.TB) *outbox.Appender {
 	t.Helper()

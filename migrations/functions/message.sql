@@ -60,7 +60,7 @@
       order by a.name <> id_column, t.attnum
     loop
       value := coalesce(case when c.base = 'bytea' and c.assigned <> 'new_payload' then format('pg_catalog.convert_to((%s)::text, ''UTF8'')', c.assigned) end,
-        c.assigned, regexp_replace(c.fallback, '^now[(][)]$', 'pg_catalog.now()'), c.identity, 'null');
+        c.assigned, case when c.fallback in ('now()', 'clock_timestamp()') then 'pg_catalog.' || c.fallback end, c.fallback, c.identity, 'null');
       -- NULL is explicit, so that the relay can tell it from a column that is added later.
       if value = 'null' then
         null_fields := null_fields || ',' || to_json(c.name)::text || ':null';
