@@ -85,7 +85,7 @@ func (p *Producer) noteNotEnoughReplicas(name string) (hint string) {
 	return inSyncHint
 }
 
-const inSyncHint = "restart the unavailable brokers: the topic has fewer replicas in sync than its min.insync.replicas"
+const inSyncHint = "restart the unavailable brokers: the topic has fewer replicas in sync than its min.insync.replicas; " + topicdelay.RemovedBrokersAdvice
 
 func (c *Config) replicasHint(topic string, replicas, minInSync int) string {
 	return fmt.Sprintf("raise the topic's replication factor to its min.insync.replicas of %d (kafka-reassign-partitions.sh), "+

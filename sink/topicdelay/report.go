@@ -90,10 +90,25 @@ func (e *TooFewReplicas) Error() string {
 	return fmt.Sprintf("its replication factor is %d, and min.insync.replicas is %d", e.Replicas, e.MinInSync)
 }
 
+// RemovedBrokersAdvice follows the advice to restart the brokers of a topic with too few in-sync replicas. Kafka assigns
+// replicas to every registered broker, and nothing shows whether one that is stopped will return.
+const RemovedBrokersAdvice = "if the brokers were removed permanently, lower the topic's min.insync.replicas, and keep new topics off them: " +
+	"unregister them (kafka-cluster.sh unregister), or set KAFKA_TOPIC_REPLICATION_FACTOR to the number of remaining brokers"
+
+// TooFewInSync is the error of a partition that has a leader, but lacks other replicas.
+type TooFewInSync struct{ Partition, InSync, MinInSync int }
+
+func (e *TooFewInSync) Error() string {
+	return fmt.Sprintf("partition %d has %d in-sync replicas, and min.insync.replicas is %d", e.Partition, e.InSync, e.MinInSync)
+}
+
 // PartitionAdvice returns the fix for an unavailable partition, which is forOutage unless its settings are at fault.
 func PartitionAdvice(err error, forOutage string) string {
 	if tooFew, ok := errors.AsType[*TooFewReplicas](err); ok {
 		return tooFew.Remedy
+	}
+	if errors.As(err, new(*TooFewInSync)) {
+		return forOutage + "; " + RemovedBrokersAdvice
 	}
 	return forOutage
 }

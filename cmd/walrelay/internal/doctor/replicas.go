@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/sink/topicdelay"
 )
 
 // durable checks min.insync.replicas against the topic's replicas and ISR.
@@ -25,7 +26,7 @@ func (c *cluster) durable(t topic) bool {
 	case minISR > t.insync:
 		c.fail(check, fmt.Sprintf("%s has min.insync.replicas=%d but only %d of %s in sync: Kafka rejects records",
 			t.name, minISR, t.insync, printer.Count(t.replicas, "replica")),
-			do("start the unavailable brokers"))
+			do("start the unavailable brokers; "+topicdelay.RemovedBrokersAdvice))
 	case minISR == 1 && len(c.brokers) > 1 && t.replicas > 1:
 		c.warn(check, fmt.Sprintf("%s has min.insync.replicas=1: one broker failure can lose acknowledged events", t.name), c.alter(t.name, name, "2"))
 	case len(c.brokers) > 1 && t.replicas == 1:
