@@ -51,7 +51,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The replication slot of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} retains too much WAL'
-          description: 'For the cause and the remaining headroom, run: walrelay status'
+          description: 'For the cause and the remaining headroom, run: walrelay status. The last resort is walrelay slot drop, which can lose events.'
           runbook: docs/operate/runbook.md#outboxslotfillsdisk
 
       - alert: OutboxSlotUnattended

@@ -109,17 +109,17 @@ tests:
           - exp_labels: {job: limited, severity: critical}
             exp_annotations:
               summary: The replication slot of limited retains too much WAL
-              description: 'For the cause and the remaining headroom, run: walrelay status'
+              description: 'For the cause and the remaining headroom, run: walrelay status. The last resort is walrelay slot drop, which can lose events.'
               runbook: docs/operate/runbook.md#outboxslotfillsdisk
           - exp_labels: {job: growing, severity: critical}
             exp_annotations:
               summary: The replication slot of growing retains too much WAL
-              description: 'For the cause and the remaining headroom, run: walrelay status'
+              description: 'For the cause and the remaining headroom, run: walrelay status. The last resort is walrelay slot drop, which can lose events.'
               runbook: docs/operate/runbook.md#outboxslotfillsdisk
           - exp_labels: {job: gone, severity: critical}
             exp_annotations:
               summary: The replication slot of gone retains too much WAL
-              description: 'For the cause and the remaining headroom, run: walrelay status'
+              description: 'For the cause and the remaining headroom, run: walrelay status. The last resort is walrelay slot drop, which can lose events.'
               runbook: docs/operate/runbook.md#outboxslotfillsdisk
 
   - name: two replicas report the same dead letters

@@ -2,12 +2,14 @@ package slotlifecycle
 
 import (
 	"context"
+	"errors"
 	"io"
-	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/postgres"
@@ -180,22 +182,14 @@ func TestGuardRecreatesTheSlotPromptlyIfRowsAreDeleted(t *testing.T) {
 }
 
 func TestDiskGuardSearchesTheSlotForDeletedRows(t *testing.T) {
-	refuse := func(r *rig) {
-		r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("peek"), Params: []uint32{pgtype.TextOID, pgtype.TextOID, pgtype.TextOID, pgtype.Int4OID},
-			Run: func(*pgfake.Call) ([][]any, error) {
-				return nil, &pgfake.Error{Code: "53200", Message: "out of memory"}
-			}})
-	}
-
 	for name, c := range map[string]struct {
 		row   pgfake.Row
 		setup func(*rig)
 		keeps bool
 	}{
-		"pending":                         {},
-		"deleted":                         {row: pgfake.Row{Deleted: true}, keeps: true},
-		"ignored and deleted":             {row: pgfake.Row{Deleted: true, PublishedAt: time.Now()}},
-		"undecodable, without any delete": {setup: refuse},
+		"pending":             {},
+		"deleted":             {row: pgfake.Row{Deleted: true}, keeps: true},
+		"ignored and deleted": {row: pgfake.Row{Deleted: true, PublishedAt: time.Now()}},
 		"published and deleted": {row: pgfake.Row{Deleted: true}, setup: func(r *rig) {
 			end, _ := r.server.LSN()
 			r.settledLSN.Store(uint64(end))
@@ -223,38 +217,79 @@ func TestDiskGuardSearchesTheSlotForDeletedRows(t *testing.T) {
 	}
 }
 
-func TestDiskGuardGivesUpAFailingSearch(t *testing.T) {
-	for name, c := range map[string]struct {
-		marks int
-		keeps bool
-	}{
-		"retention deletes marked rows":    {marks: 100},
-		"the application deletes its rows": {keeps: true},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, "")
-			r.recordSlot(t, 0)
-			r.server.Noise(2 << 20)
-			r.server.Flush()
+// failSearches puts the slot over its limit, and makes every search fail with that SQLSTATE. It returns their number.
+func (r *rig) failSearches(t *testing.T, code string) *atomic.Int32 {
+	r.recordSlot(t, 0)
+	r.server.Noise(2 << 20)
+	r.server.Flush()
 
-			r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("peek"), Params: []uint32{pgtype.TextOID, pgtype.TextOID, pgtype.TextOID, pgtype.Int4OID},
-				Run: func(*pgfake.Call) ([][]any, error) {
-					return nil, &pgfake.Error{Code: "53200", Message: "out of memory"}
-				}})
-			columns := append(slices.Repeat([]pgfake.Column{{Name: "n", OID: pgtype.Int8OID}}, 6), pgfake.Column{Name: "busy", OID: pgtype.Int4ArrayOID})
-			r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("write-statistics"), Columns: columns,
-				Run: func(*pgfake.Call) ([][]any, error) { return [][]any{{100, c.marks, 100, 0, 0, 0, []int32{}}}, nil }})
+	searches := new(atomic.Int32)
+	r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("peek"), Params: []uint32{pgtype.TextOID, pgtype.TextOID, pgtype.TextOID, pgtype.Int4OID},
+		Run: func(*pgfake.Call) ([][]any, error) {
+			searches.Add(1)
+			return nil, &pgfake.Error{Code: code, Message: "refused"}
+		}})
+	return searches
+}
 
-			for range crashLimit {
-				if _, err := r.guard(t.Context()); err == nil {
-					t.Fatalf("%s: a failed search returns no error", name)
-				}
-			}
-
-			_, err := r.guard(t.Context())
-			if _, kept := r.server.Slot(slotName); kept != c.keeps {
-				t.Errorf("%s: the slot is kept: %v (%v)", name, kept, err)
-			}
-		})
+func (r *rig) expectKeptSlot(t *testing.T, walOnly bool) {
+	t.Helper()
+	record, _, err := r.stateTable.ReadSlot(t.Context(), r.sql)
+	must(t, err)
+	if _, kept := r.server.Slot(slotName); !kept || r.WALOnly() != walOnly || (record.DeletedAt != 0) != walOnly {
+		t.Fatalf("the slot is kept: %v, WALOnly is %v, and the record is %+v", kept, r.WALOnly(), record)
 	}
+}
+
+func TestDiskGuardGivesUpAFailingSearch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		searches := r.failSearches(t, pgerrcode.OutOfMemory)
+		for range 2 {
+			if err := r.Abandon(t.Context()); !errors.Is(err, ErrSearchFailed) {
+				t.Fatalf("a failed search returns %v", err)
+			}
+			r.expectKeptSlot(t, false)
+		}
+
+		for range 2 {
+			must(t, r.Abandon(t.Context()))
+			r.expectKeptSlot(t, true)
+		}
+		if n := searches.Load(); n != 3 {
+			t.Errorf("the slot was searched %d times, want 3", n)
+		}
+	})
+}
+
+func TestBusySlotDoesNotUseUpTheSearches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.failSearches(t, pgerrcode.LockNotAvailable)
+		for range searchAttempts + 1 {
+			if err := r.Abandon(t.Context()); err == nil || errors.Is(err, ErrSearchFailed) {
+				t.Fatalf("a search that has to wait returns %v", err)
+			}
+		}
+		r.expectKeptSlot(t, false)
+	})
+}
+
+func TestDiskGuardKeepsThePauseAfterCrashes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		searches := r.failSearches(t, pgerrcode.OutOfMemory)
+		end, _ := r.server.LSN()
+		r.crashes = crashes{version: r.info.Version, furthest: end, count: crashLimit, retryAt: time.Now().Add(minCrashWait)}
+
+		_, err := r.guard(t.Context())
+		must(t, err)
+		r.expectKeptSlot(t, true)
+		if err := r.CheckCrashes(t.Context()); err == nil || searches.Load() != 0 {
+			t.Errorf("after %d searches, CheckCrashes returns %v; want no search, and the pause", searches.Load(), err)
+		}
+
+		time.Sleep(minCrashWait)
+		must(t, r.CheckCrashes(t.Context()))
+	})
 }

@@ -39,7 +39,7 @@ type guardInputs struct {
 func (in guardInputs) whyNotPoll() string {
 	switch {
 	case in.walOnly:
-		return "the application deletes rows before they are published"
+		return "the application deletes rows before they are published, or that could not be ruled out"
 	case in.standbys:
 		return "events must wait for the standbys of synchronized_standby_slots"
 	}
@@ -127,10 +127,18 @@ func (ctl *Controller) whyKept(status slot.Status) string {
 		return "the relay keeps the slot, because with RELAY_AFTER_PUBLISH=keep the table cannot replace it"
 	}
 
-	if why := ctl.guardInputs(status).whyNotPoll(); why != "" {
-		return "the relay keeps the slot, because " + why
+	switch in := ctl.guardInputs(status); {
+	case in.walOnly:
+		return "the relay keeps the slot, because " + in.whyNotPoll() + "; " + ctl.dropAdvice()
+	case in.standbys:
+		return "the relay keeps the slot, because " + in.whyNotPoll()
 	}
 	return "RELAY_MODE=auto would drop the slot and poll, which loses events only if the application deletes its rows"
+}
+
+// dropAdvice is the last resort for a slot that the guard keeps.
+func (ctl *Controller) dropAdvice() string {
+	return "if the disk would fill up before the stream catches up, stop the relays and run " + ctl.outbox.Command("slot drop") + " (" + ctl.SkipCost() + ")"
 }
 
 var errSlotLost = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was dropped or invalidated before streaming started"}

@@ -29,38 +29,43 @@ const (
 	searchMessages = 300_000
 
 	searchBatch = 10_000 // row ids per query
+
+	searchAttempts = 3
 )
 
-// searchSlot observes a delete if the slot has the only copy of an event. Decoding can fail or even crash the server. The
-// table's statistics then decide, and the result is an error unless they show that no row was deleted. Once the search
-// is given up, only deletes of unmarked rows count, or retention would keep the slot until the disk is full.
+// ErrSearchFailed means that the disk guard cannot decide yet. It does so after searchAttempts such errors at the latest.
+var ErrSearchFailed = errors.New("the search of the slot for events whose rows were deleted has failed")
+
+// searchSlot observes a delete if the slot has the only copy of an event, or if that cannot be ruled out. Decoding can
+// fail or even crash the server, so the attempts are limited, and none is made if the stream has crashed it.
 func (ctl *Controller) searchSlot(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
-	failure := errors.New("the slot cannot be searched completely")
-	givenUp := ctl.failedSearches.Load() >= crashLimit || ctl.crashes.count >= crashLimit
-	if !givenUp {
-		row, err := ctl.findDeleted(ctx, sql, info, status.Current)
-		if row != "" {
-			ctl.ObserveDeletes(true)
-			ctl.log.Warn("the slot is kept, because it has the only copy of an event whose row was deleted", "slot", ctl.outbox.Names.Slot(), "row", row)
-			return ctl.storeDeletes(ctx, sql, info)
-		}
-		if err == nil || ctx.Err() != nil {
-			return cmp.Or(err, ctx.Err())
-		}
-
-		failure = err
-		if !postgres.HasCode(failure, pgerrcode.ObjectInUse, pgerrcode.LockNotAvailable) {
-			ctl.failedSearches.Add(1)
-		}
+	if ctl.crashes.count >= crashLimit {
+		return ctl.keepUnsearched(ctx, sql, info, errors.New("PostgreSQL has crashed repeatedly while it decoded this WAL"))
 	}
 
-	writes, err := ctl.outbox.ReadWrites(ctx, sql, info)
-	suspect := ctl.outbox.AfterPublish == checkpoint.Mark && !info.MarkMovesRows && writes.MostlyUnmarked()
-	if err == nil && (writes.Deleted == 0 || givenUp && !suspect) {
-		return nil
+	row, err := ctl.findDeleted(ctx, sql, info, status.Current)
+	switch {
+	case row != "":
+		ctl.ObserveDeletes(true)
+		ctl.log.Warn("the slot is kept, because it has the only copy of an event whose row was deleted", "slot", ctl.outbox.Names.Slot(), "row", row)
+		return ctl.storeDeletes(ctx, sql, info)
+	case err == nil || ctx.Err() != nil:
+		return cmp.Or(err, ctx.Err())
+	case postgres.HasCode(err, pgerrcode.ObjectInUse, pgerrcode.LockNotAvailable):
+		return fmt.Errorf("search the slot for events whose rows were deleted: %w", err)
+	case ctl.failedSearches.Add(1) < searchAttempts:
+		return fmt.Errorf("%w: %w", ErrSearchFailed, err)
 	}
-	return fmt.Errorf("the slot may have the only copy of events whose rows were deleted (to drop it anyway, run %s): %w",
-		ctl.outbox.Command("slot drop"), errors.Join(failure, err))
+	return ctl.keepUnsearched(ctx, sql, info, err)
+}
+
+// keepUnsearched treats the slot as if it had the only copy of an event. Storing that spares the server the searches of later leaders.
+func (ctl *Controller) keepUnsearched(ctx context.Context, sql *pgx.Conn, info table.Info, cause error) error {
+	ctl.ObserveDeletes(true)
+	ctl.failedSearches.Store(0)
+	ctl.log.Warn("the slot is kept, because it cannot be searched for events whose rows were deleted: "+
+		"the disk guard and the fallback to polling are off for seven days", "slot", ctl.outbox.Names.Slot(), "error", cause, "remedy", ctl.dropAdvice())
+	return ctl.storeDeletes(ctx, sql, info)
 }
 
 // errFound ends the search of the slot.

@@ -126,6 +126,31 @@ func TestDiskGuardKeepsDeletedRowsThatNoRelayHasSeen(t *testing.T) {
 	fixture.Contains(t, r.Log(), "has the only copy of an event")
 }
 
+func TestSlotThatCannotBeSearchedDrainsOnceKafkaReturns(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
+	f.UseRelayRole(t)
+	stop(t, f, streaming(t, f))
+	f.DB.Exec(t, "REVOKE EXECUTE ON FUNCTION pg_logical_slot_peek_binary_changes FROM PUBLIC")
+	f.DB.Exec(t, insert(1)+transient(2)+insert(3))
+	f.DB.Exec(t, "SELECT pg_stat_reset()") // as after a crash, the statistics show no delete
+	fill(t, f, 70)
+
+	kafka := harness.NewProxy(t)
+	kafka.Pause()
+	r := f.Relay(t, f.KafkaThrough(kafka))
+	r.Await(t, "the slot is kept, because it cannot be searched")
+	fixture.Contains(t, r.Log(), "permission denied", "walrelay slot drop")
+	fixture.Contains(t, findings(t, f, "disk guard"), "could not search the slot")
+
+	kafka.Resume()
+	expect(t, f, "1 2 3")
+	f.Confirmed(t)
+	if log := r.Log(); strings.Contains(log, "slot dropped") || strings.Contains(log, "polling instead") {
+		t.Errorf("the relay has not just streamed from its slot:\n%s", log)
+	}
+}
+
 // The role is in effect by SET ROLE, and only the login role may use slots.
 func TestSlotIsSearchedInParts(t *testing.T) {
 	t.Parallel()
