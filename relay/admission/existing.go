@@ -6,13 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/decoder"
 	"walrelay/postgres"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
@@ -129,20 +127,7 @@ func (o Options) checkBacklog(ctx context.Context, conn *pgx.Conn, info table.In
 		}
 	}
 
-	overtaken, err := countOvertaken(ctx, conn, o.Outbox, info)
-	if postgres.IsRefused(conn, err) && !postgres.IsLockTimeout(err) { // a table that is too large to search must still start
-		o.Log.Warn("cannot check whether existing rows would follow newer events of their keys", "error", err)
-		return nil
-	}
-	if err != nil || overtaken == 0 {
-		return err
-	}
-
-	return &postgres.FatalError{
-		Reason: fmt.Sprintf("%s, and %d of them would follow newer events: their keys have published rows that were created over an hour later",
-			situation, overtaken),
-		Remedy: "set RELAY_EXISTING_ROWS=publish to publish them all, or leave out just those rows with" + o.skipSQL(info, " AND "+overtakenSQL(o.Outbox, info)),
-	}
+	return o.checkOvertaken(ctx, conn, info, situation)
 }
 
 // skipSQL shows the statement that settles the pending rows l of all shards without publishing them. and narrows its condition.
@@ -359,68 +344,4 @@ func countSentElsewhere(ctx context.Context, conn *pgx.Conn, o *table.Outbox, in
 	}
 
 	return "", 0, nil
-}
-
-// overtakenMargin exceeds the time by which a publisher's retries and concurrent batches reorder the rows of a key.
-const overtakenMargin = "interval '1 hour'"
-
-// overtakenSQL returns the SQL condition that the key of row l has a published row that was created over an hour later.
-// Row l must be over an hour old, because a writer that uses local time can date a published row in the future.
-// It returns "" if the table has no key or no created_at.
-func overtakenSQL(o *table.Outbox, info table.Info) string {
-	key := entitySQL(o, info)
-	if key == "" || !info.HasColumn(o.Columns.CreatedAt) {
-		return ""
-	}
-
-	// The table is read once, whatever its statistics and however many rows a key has: IS TRUE makes the planner hash the keys.
-	created := table.EventTimeSQL("l." + postgres.Ident(o.Columns.CreatedAt))
-	newest := fmt.Sprintf("SELECT %[1]s, max(%[2]s) FROM %[3]s l WHERE %[4]s AND (%[1]s IN (SELECT %[1]s FROM %[3]s l WHERE %[5]s)) IS TRUE GROUP BY 1",
-		key, created, o.Table.SQL(), o.MarkedSQL(info), info.Model.PendingSQL("l"))
-	return fmt.Sprintf("%[3]s < now() - %[4]s AND EXISTS (SELECT FROM (%[1]s) newest (key, at) WHERE newest.key = %[2]s AND newest.at > %[3]s + %[4]s)",
-		newest, key, created, overtakenMargin)
-}
-
-// entitySQL returns an expression for the record key of row l, or "" if the table has none. It is NULL for a row without
-// a key, and includes the aggregate type and the topic, because order 42 and customer 42 are unrelated.
-func entitySQL(o *table.Outbox, info table.Info) string {
-	texts := func(names ...string) (list []string) {
-		for _, name := range names {
-			if at, path := decoder.Locate(info.Columns, name); at >= 0 {
-				list = append(list, table.TextSQL("l."+postgres.Ident(info.Columns[at].Name), info.Columns[at].TypeOID, path))
-			}
-		}
-		return list
-	}
-
-	keys := texts(o.Columns.PartitionKey, o.Columns.AggregateID)
-	if o.IgnoresPartitionKey {
-		keys = texts(o.Columns.AggregateID)
-	}
-	if len(keys) == 0 {
-		return ""
-	}
-
-	key := "nullif(coalesce(" + strings.Join(keys, ", ") + "), '')"
-	if scope := texts(o.Columns.AggregateType, o.Columns.Topic); len(scope) > 0 {
-		key += " || concat(' ', " + strings.Join(scope, ", ' ', ") + ")"
-	}
-	return key
-}
-
-// countOvertaken counts the pending rows that satisfy overtakenSQL. If one is over an hour old, it can read the whole table.
-func countOvertaken(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (rows int, err error) {
-	overtaken := overtakenSQL(o, info)
-	if overtaken == "" {
-		return 0, nil
-	}
-
-	old := fmt.Sprintf("%s l WHERE %s AND l.%s < now() - %s", o.Table.SQL(), o.PendingSQL(info), postgres.Ident(o.Columns.CreatedAt), overtakenMargin)
-	err = postgres.Once(ctx, conn,
-		fmt.Sprintf("/* walrelay:overtaken */ SELECT CASE WHEN EXISTS (SELECT FROM %[1]s) THEN (SELECT count(*) FROM %[1]s AND %[2]s) ELSE 0 END", old, overtaken)).
-		Scan(&rows)
-	if err != nil {
-		return 0, fmt.Errorf("look for pending rows that newer events have overtaken: %w", err)
-	}
-	return rows, nil
 }

@@ -53,6 +53,11 @@ func (s *Server) handleSettings() {
 	trial := []Column{{"idle", pgtype.Int8OID}, {"snapshot", pgtype.TextOID}}
 	s.Handle(Statement{Match: Tagged("trial-read"), Params: []uint32{pgtype.TextOID}, Columns: trial, Run: none})
 	s.Handle(Statement{Match: Tagged("trial-write"), Params: []uint32{pgtype.TextOID}, Run: none})
+	s.Handle(Statement{
+		Match: Tagged("id-sequence"), Params: []uint32{pgtype.OIDOID, pgtype.TextOID, pgtype.BoolOID},
+		Columns: []Column{{"increment", pgtype.Int8OID}, {"cache", pgtype.Int8OID}},
+		Run:     func(*Call) ([][]any, error) { return [][]any{{int64(1), int64(1)}}, nil },
+	})
 	s.Handle(Statement{Match: Tagged("overtaken"), Columns: []Column{{"rows", pgtype.Int8OID}}, Run: func(*Call) ([][]any, error) {
 		return [][]any{{int64(0)}}, nil
 	}})

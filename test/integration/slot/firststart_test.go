@@ -345,6 +345,38 @@ func TestFirstStartRefusesOvertakenRows(t *testing.T) {
 	to.expectPublished("2", "4")
 }
 
+func TestLateEventIsNotOvertaken(t *testing.T) {
+	t.Parallel()
+	const uuids = "ALTER TABLE outbox DROP id, ADD id uuid PRIMARY KEY DEFAULT gen_random_uuid(); DROP TABLE outbox_dead_letter;"
+	for name, c := range map[string]struct{ alter, refusal string }{
+		"ids from a sequence": {},
+		"order column":        {alter: uuids + "ALTER TABLE outbox ADD walrelay_order bigserial"},
+		"cached ids":          {alter: "ALTER TABLE outbox ALTER id SET CACHE 20", refusal: "events that were only inserted late"},
+		"random ids":          {alter: uuids, refusal: "events that were only inserted late"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.Murmur2, "RELAY_MODE=polling")
+			to.DB.Exec(t, c.alter)
+			to.insert(1, "now() - interval '1 minute'", "now()")
+			to.insert(2, "now() - interval '3 hours'", "NULL")
+			to.insert(3, "now() - interval '170 minutes'", "now()") // it was inserted later, but is within the margin
+			to.write(4)
+
+			if c.refusal == "" {
+				to.Relay(t)
+				to.expectPublished("2", "4")
+				return
+			}
+
+			to.runPrintedSQL(to.refusal("1 of them would follow newer events", c.refusal))
+			if got := to.DB.Text(t, pendingPayloads); got != "4" {
+				t.Errorf("%q are pending, want 4", got)
+			}
+		})
+	}
+}
+
 func TestPrintedStatementMarksOnlyTheCountedRows(t *testing.T) {
 	t.Parallel()
 	to := newTakeover(t, sink.Murmur2, "")
