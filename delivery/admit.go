@@ -24,6 +24,13 @@ type Admission struct {
 	// ShardedByAggregateID is set if the shard cannot keep the order of a partition key.
 	ShardedByAggregateID bool
 
+	// SkipsMarked is set if the first start has waited with a slot, and no relay has published since. A row of that slot which
+	// is no longer pending was then sent by another publisher.
+	SkipsMarked bool
+
+	// DeadLetterOID identifies the dead-letter table. It is 0 if there is none.
+	DeadLetterOID uint32
+
 	// StopAt, unless 0, ends a stream before the first commit at or after it, where the shard count changes.
 	StopAt pglogrepl.LSN
 }

@@ -29,7 +29,7 @@ func (r *streamedRow) isNoEvent() bool {
 type inputs struct {
 	settled   bool // it is before the position up to which earlier sessions settled all rows
 	noEvent   bool // it belongs to another table, or was inserted as published
-	polled    bool // polling has published and settled it
+	polled    bool // polling or an earlier publisher has published and settled it
 	published bool // it is on Kafka, or has a dead letter
 	discarded bool // an operator has discarded it by marking its row
 	deletes   bool // settling it would delete it
@@ -198,6 +198,11 @@ func (s *session) history(r *streamedRow) (f inputs, err error) {
 		// The overlap also knows the rows of the checkpoint record, but only in this process. Skipping one would remove it from the next record.
 		f.polled = f.polled && !s.resume.inherits(r.id, begin.XID)
 	}
+	if err != nil || f.polled || f.published {
+		return f, err
+	}
+
+	f.polled, err = s.wasSentElsewhere(r)
 	return f, err
 }
 

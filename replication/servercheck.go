@@ -95,7 +95,8 @@ func (st *settling) checkServer(ctx context.Context) error {
 		st.requestRestart(delivery.ErrOperatorRequest)
 	}
 
-	if st.shared.DeadLetters.Rows() > 0 { // otherwise a dropped dead-letter table loses nothing; the next write detects it
+	dropped := st.admission.DeadLetterOID != 0 && status.DeadLetterOID != st.admission.DeadLetterOID
+	if dropped || st.shared.DeadLetters.Rows() > 0 { // an idle relay runs no further statement
 		if err := st.shared.Tables.Check(ctx, st.sql); err != nil {
 			return err
 		}

@@ -82,6 +82,7 @@ type session struct {
 	shutdown      shutdown
 	retrySchedule retrySchedule
 	lookup        lookup
+	loggedMarked  bool // see wasSentElsewhere
 
 	// Shared by the goroutines.
 	tracker   *checkpoint.Tracker

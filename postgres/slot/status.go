@@ -18,6 +18,7 @@ import (
 type Status struct {
 	At             time.Time     // when the query was sent
 	TableOID       uint32        // 0 if the table does not exist
+	DeadLetterOID  uint32        // likewise
 	Current        pglogrepl.LSN // the server's WAL write position; 0 without a slot and logical decoding
 	Publication    bool          // the publication exists
 	Inserts        bool          // the publication includes inserts
@@ -110,7 +111,8 @@ SELECT coalesce(t.oid, 0), CASE WHEN s.slot_name IS NOT NULL OR ` + postgres.Dec
        EXISTS (SELECT FROM unnest(m.xmins || p.xmin) x WHERE age(x) BETWEEN 0 AND age(s.catalog_xmin) AND s.catalog_xmin IS NOT NULL),
        indirect.unlogged, ` + table.ChildSQL("t.oid") + `,
        concat(CASE WHEN to_jsonb(s)->>'failover' = 'true' THEN current_setting('synchronized_standby_slots', true) END,
-              current_setting('pg_failover_slots.standby_slot_names', true)) <> ''
+              current_setting('pg_failover_slots.standby_slot_names', true)) <> '',
+       coalesce(to_regclass($7)::oid, 0)
 FROM (SELECT to_regclass($1)::oid AS oid) t
 LEFT JOIN pg_publication p ON p.pubname = $2
 LEFT JOIN pg_publication_tables pt ON pt.pubname = p.pubname AND pt.schemaname = $3 AND pt.tablename = $4
@@ -140,13 +142,13 @@ func (m *Manager) Status(ctx context.Context, conn *pgx.Conn) (Status, error) {
 	status := Status{At: sent}
 	var clock time.Time
 	err := postgres.Query(ctx, conn, statusSQL, m.Outbox.Table.SQL(), m.Names.Publication(),
-		m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
+		m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames(), m.Outbox.Table.DeadLetters().SQL()).
 		Scan(&status.TableOID, &status.Current, &status.Publication, &status.Inserts, &status.ViaRoot, &status.allTables,
 			&status.Member, &status.RowFilter, &status.MissingColumns,
 			&status.Slot, &status.Plugin, &status.TwoPhase, &status.slotDatabase, &status.ActivePID, &status.ConfirmedFlush,
 			&status.Restart, &status.WALStatus, &status.SafeWALSize, &status.keepSize,
 			&status.invalidation, &status.Standbys, &clock, &status.Version, &status.RecentlyPublished,
-			&status.UnloggedPartitions, &status.child, &status.AwaitsStandbys)
+			&status.UnloggedPartitions, &status.child, &status.AwaitsStandbys, &status.DeadLetterOID)
 	if err != nil {
 		return status, fmt.Errorf("read the status of the slot and publication: %w", err)
 	}

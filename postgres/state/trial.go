@@ -20,6 +20,7 @@ type Trial struct {
 
 	Keep        bool `json:"keep,omitempty"`         // it began with RELAY_AFTER_PUBLISH=keep, so the existing rows are still pending
 	CheckTopics bool `json:"check_topics,omitempty"` // the default topics of another publisher's rows have yet to be looked up
+	Waited      bool `json:"waited,omitempty"`       // it has waited with a slot, whose rows another publisher may have sent since
 }
 
 // QueueTrial reads the Trial. It is zero if walrelay_state is unavailable, or if an earlier release made the first start.

@@ -3,6 +3,7 @@ package admission
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"time"
@@ -24,6 +25,7 @@ import (
 //     It compares the partitioner, which can wait for Kafka or an operator, and then stores the settings.
 //
 // Until an event is published, the start is a state.Trial, which running relays renew. With keep, it ends with step 3.
+// If step 3 leaves a slot waiting, another publisher may go on, so the stream later skips the rows that are no longer pending.
 
 // trialTimeout is how long no relay must have run before a trial counts as abandoned.
 const trialTimeout = time.Hour
@@ -69,7 +71,7 @@ func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info
 	if err := t.checkTopics(ctx, conn, info); err != nil {
 		return err
 	}
-	return t.Settings.checkFirstStart(ctx, conn, info)
+	return t.Settings.checkFirstStart(ctx, conn, info, "")
 }
 
 // restartWithoutKeep checks and publishes the rows that a first start with keep has left pending before it published anything.
@@ -143,24 +145,52 @@ func (t *Tables) FinishStart(ctx context.Context, conn *pgx.Conn, info table.Inf
 		t.InTrial.Store(true)
 	}
 
+	err := t.finishChecks(ctx, conn, info)
+	if err == nil || t.Relay.Polls() || !t.InTrial.Load() || t.trial.Waited {
+		return err
+	}
+
+	trial := t.trial
+	trial.Waited = true
+	if err := t.writeTrial(ctx, conn, info, trial); err != nil {
+		t.Log.Debug("cannot record that the first start waits", "error", err)
+	}
+	return err
+}
+
+// hasWaited reports whether an earlier session has begun the first start, and could not finish it. With keep the result is
+// false, because the marks may then be those of a publisher with other consumers.
+func (t *Tables) hasWaited() bool {
+	unfinished := t.trial.Open && t.Gate.unstored // a relay can be killed before it records the wait
+	return (t.trial.Waited || unfinished) && !t.trial.Keep && t.Outbox.AfterPublish != checkpoint.Keep
+}
+
+// slotAdvice is for a first start that cannot continue. It is empty if the session has no slot.
+func (t *Tables) slotAdvice() string {
+	if t.Relay.Polls() {
+		return ""
+	}
+	return fmt.Sprintf(" (replication slot %s already exists and retains WAL: if you abandon this start, stop the relay and run %s)",
+		t.Outbox.Names.Slot(), t.Outbox.Command("slot drop"))
+}
+
+// finishChecks is step 3.
+func (t *Tables) finishChecks(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	if t.trial.CheckTopics {
 		err := t.checkTopics(ctx, conn, info)
 		if refusal, refused := errors.AsType[*postgres.FatalError](err); refused {
-			refusal.Remedy += "; the relay then publishes the events that were written since its first start"
-			if !t.Relay.Polls() {
-				refusal.Remedy += ", for which its slot retains WAL"
-			}
+			refusal.Remedy += "; the relay then publishes the events that were written since its first start" + t.slotAdvice()
 		}
 		if err != nil {
 			return err
 		}
-		if err := t.writeTrial(ctx, conn, info, state.Trial{Keep: t.trial.Keep}); err != nil {
+		if err := t.writeTrial(ctx, conn, info, state.Trial{Keep: t.trial.Keep, Waited: t.trial.Waited}); err != nil {
 			return err
 		}
 	}
 
 	if t.Gate.unstored {
-		err := t.Settings.checkFirstStart(ctx, conn, info)
+		err := t.Settings.checkFirstStart(ctx, conn, info, t.slotAdvice())
 		needsSlot := t.Outbox.AfterPublish == checkpoint.Keep && t.Relay.Polls() // logical messages and deleted rows are lost until it exists
 		if needsSlot && errors.As(err, new(KafkaError)) {
 			t.Log.Info("the partitioner was not compared with the existing records", "error", err)

@@ -228,8 +228,8 @@ func (g *SettingsGate) closeLocked(why *WaitError, grace time.Duration) error {
 	return why
 }
 
-// checkFirstStart compares the partitioner with the existing records, once.
-func (g *SettingsGate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+// checkFirstStart compares the partitioner with the existing records, once. advice follows the fix.
+func (g *SettingsGate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info table.Info, advice string) error {
 	if g.sampled || slices.Contains(g.Outbox.Choices.Accept, partitionerVariable) {
 		return nil
 	}
@@ -246,6 +246,7 @@ func (g *SettingsGate) checkFirstStart(ctx context.Context, conn *pgx.Conn, info
 
 	g.Memory.mu.Lock()
 	defer g.Memory.mu.Unlock()
+	d[0].Fix += advice
 	g.partitioner = d
 	return g.closeLocked(g.explain(d, false), 0)
 }

@@ -18,19 +18,16 @@ func (s *Server) ownTables() {
 		Run: func(*Call) ([][]any, error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			var state, deadLetters uint32
+			var state uint32
 			if s.catalog.StateTable {
 				state = stateOID
-			}
-			if s.catalog.DeadLetterTable {
-				deadLetters = deadLettersOID
 			}
 
 			persistent := false
 			for _, sl := range s.slots {
 				persistent = persistent || sl.owner == nil
 			}
-			return [][]any{{state, deadLetters, persistent, !s.catalog.NoPublication, false, uint32(databaseOID)}}, nil
+			return [][]any{{state, s.deadLettersOIDLocked(), persistent, !s.catalog.NoPublication, false, uint32(databaseOID)}}, nil
 		},
 	})
 
@@ -59,4 +56,12 @@ func (s *Server) ownTables() {
 			return [][]any{{"outbox_dead_letter_letter_seq", int64(len(s.deadLettered)), int64(len(s.deadLettered))}}, nil
 		},
 	})
+}
+
+// deadLettersOIDLocked returns 0 if there is no dead-letter table.
+func (s *Server) deadLettersOIDLocked() uint32 {
+	if s.catalog.DeadLetterTable {
+		return deadLettersOID
+	}
+	return 0
 }

@@ -118,14 +118,14 @@ func (s *Server) relay() {
 	s.Handle(Statement{Match: Tagged("published"), Columns: []Column{{"schemaname", text}, {"tablename", text}}, Run: nothing})
 
 	s.Handle(Statement{
-		Match: Tagged("watch"), Params: []uint32{text, text, text, text, text, pgtype.TextArrayOID},
+		Match: Tagged("watch"), Params: []uint32{text, text, text, text, text, pgtype.TextArrayOID, text},
 		Columns: []Column{{"oid", oid}, {"current", pgLSN}, {"publication", boolean}, {"pubinsert", boolean}, {"pubviaroot", boolean},
 			{"puballtables", boolean}, {"member", boolean}, {"rowfilter", text}, {"missing", pgtype.TextArrayOID},
 			{"slot", boolean}, {"plugin", text}, {"two_phase", boolean}, {"slot_database", text}, {"active_pid", pgtype.Int4OID},
 			{"confirmed_flush_lsn", pgLSN}, {"restart_lsn", pgLSN}, {"wal_status", text}, {"safe_wal_size", int8},
 			{"keep_size", int8}, {"invalidation_reason", text}, {"standbys", text},
 			{"clock_timestamp", pgtype.TimestamptzOID}, {"version", pgtype.JSONOID}, {"recent", boolean},
-			{"unlogged", pgtype.TextArrayOID}, {"child", text}, {"awaits_standbys", boolean}},
+			{"unlogged", pgtype.TextArrayOID}, {"child", text}, {"awaits_standbys", boolean}, {"dead_letters", oid}},
 		Run: s.watchInfo,
 	})
 
@@ -266,6 +266,7 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 		slot.ConfirmedFlushLSN.String(), slot.RestartLSN.String(), slot.WALStatus, safe, keep,
 		reason, cat.Standbys, time.Now(),
 		map[string]string{"name": publicationName, "members": strconv.Itoa(s.table.membership)}, s.table.membership > 0, []string{}, "", false,
+		s.deadLettersOIDLocked(),
 	}}, nil
 }
 

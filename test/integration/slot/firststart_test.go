@@ -157,6 +157,59 @@ func TestEventsSurviveTheWaitForThePartitioner(t *testing.T) {
 	}
 }
 
+// The worker goes on during the wait, and the application deletes one row itself.
+func TestFirstStartThatWaitedSkipsTheWorkersEvents(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		next func(takeover)
+		want []string
+	}{
+		"abandoned": {func(to takeover) { to.set("KAFKA_PARTITIONER=crc32"); to.DB.Exec(to.t, ageTheState) }, []string{"2", "4", "5"}},
+		"auto":      {func(to takeover) { to.set("KAFKA_PARTITIONER=crc32 RELAY_MODE=auto") }, []string{"2", "4", "5"}},
+		"accepted":  {func(to takeover) { to.command("accept", "--yes") }, []string{"2", "4", "5"}},
+		"dropped":   {func(to takeover) { to.set("KAFKA_PARTITIONER=crc32"); to.command("slot", "drop", "--yes") }, []string{"4", "5"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.CRC32, "RELAY_MODE=wal")
+			waiting := to.Relay(t)
+			waiting.Await(t, "KAFKA_PARTITIONER=crc32 (replication slot "+to.Slot+" already exists")
+			fixture.Contains(t, waiting.Log(), "run walrelay slot drop")
+			waiting.Stop(t)
+
+			for payload := 1; payload <= 4; payload++ {
+				to.write(payload)
+			}
+			to.DB.Exec(t, "DELETE FROM outbox WHERE payload = '2'; UPDATE outbox SET published_at = now() WHERE payload <> '4'")
+
+			c.next(to)
+			to.Relay(t).Ready(t)
+			to.write(5)
+			to.expectPublished(c.want...)
+		})
+	}
+}
+
+func TestOtherFirstStartsStreamMarkedRows(t *testing.T) {
+	t.Parallel()
+	for settings, awaited := range map[string]string{"KAFKA_PARTITIONER=crc32": "msg=streaming", "RELAY_AFTER_PUBLISH=keep": "KAFKA_PARTITIONER=crc32"} {
+		t.Run(settings, func(t *testing.T) {
+			t.Parallel()
+			to := newTakeover(t, sink.CRC32, "RELAY_MODE=wal "+settings)
+			first := to.Relay(t)
+			first.Await(t, awaited)
+			first.Stop(t)
+
+			to.write(1)
+			to.DB.Exec(t, "UPDATE outbox SET published_at = now()")
+			to.write(2)
+			to.set("KAFKA_PARTITIONER=crc32")
+			to.Relay(t)
+			to.expectPublished("1", "2")
+		})
+	}
+}
+
 func TestEventsSurviveTheWaitAfterAPause(t *testing.T) {
 	t.Parallel()
 	to := newTakeover(t, sink.CRC32, "RELAY_EXISTING_ROWS=skip")

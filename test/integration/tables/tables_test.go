@@ -51,6 +51,31 @@ func TestTablesDroppedWhileTheRelayRuns(t *testing.T) {
 	})
 }
 
+// Otherwise the next event that cannot be published would stop a relay whose role cannot create the table.
+func TestStreamNoticesThatTheEmptyDeadLetterTableWasDropped(t *testing.T) {
+	t.Parallel()
+	for role, outcome := range map[string]string{"minimal": "a table that this role cannot create", "owner": "table created"} {
+		t.Run(role, func(t *testing.T) {
+			t.Parallel()
+			o := newOutbox(t, "wal", "")
+			o.UseRelayRole(t)
+			if role == "owner" {
+				o.Setenv("DATABASE_URL", o.DB.URL())
+			}
+			r := o.Relay(t).Ready(t)
+
+			o.exec("DROP TABLE outbox_dead_letter")
+			r.Await(t, outcome)
+			fixture.Contains(t, r.Log(), "the dead-letter table was dropped", "run walrelay migrate up and repeat the role's grants")
+			o.exec(insert("a", 1))
+			o.expect("1")
+			if n := r.Metric(t, "walrelay_tables_dropped_total"); n != 1 {
+				t.Errorf("%v tables are counted as dropped, want 1", n)
+			}
+		})
+	}
+}
+
 // The session finds the table in the catalog, and the drop commits before the session can read it.
 func TestStateDroppedWhileASessionStarts(t *testing.T) {
 	inBothModes(t, func(t *testing.T, mode string) {
