@@ -19,6 +19,7 @@ func testPrintedSQL(t *testing.T, released program) {
 	f.DB.Exec(t, released.command(t, f, "migrate", "print", "--all", "--notify", "--functions"))
 	f.DB.Exec(t, current.command(t, f, "migrate", "print"))
 	f.DB.Exec(t, current.command(t, f, "migrate", "inbox"))
+	f.DB.Exec(t, "ALTER TABLE outbox ALTER created_at SET DEFAULT clock_timestamp()") // the changelog's step, which walrelay never takes itself
 	harness.SameCatalog(t, f.DB.Catalog(t), want)
 
 	for _, order := range [][]program{{released, current}, {current, released}} {
