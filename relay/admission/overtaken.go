@@ -89,7 +89,7 @@ func overtakenSQL(o *table.Outbox, info table.Info, order string) string {
 	created := table.EventTimeSQL("l." + postgres.Ident(o.Columns.CreatedAt))
 	old := info.Model.PendingSQL("l") + " AND " + isOldSQL(o)
 
-	window := "PARTITION BY " + key
+	window := "PARTITION BY (" + key + `) COLLATE "C"` // the fastest to sort
 	if order != "" {
 		window += " ORDER BY l." + postgres.Ident(order) + " DESC"
 	}
