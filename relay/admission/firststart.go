@@ -30,6 +30,9 @@ import (
 // trialTimeout is how long no relay must have run before a trial counts as abandoned.
 const trialTimeout = time.Hour
 
+// recordLimit is how long the record of a wait can delay a shutdown.
+const recordLimit = 2 * time.Second
+
 const abandonedHistory = "no relay has published it, or run in the last hour"
 
 func isAbandoned(trial state.Trial) bool {
@@ -149,6 +152,9 @@ func (t *Tables) FinishStart(ctx context.Context, conn *pgx.Conn, info table.Inf
 	if err == nil || t.Relay.Polls() || !t.InTrial.Load() || t.trial.Waited {
 		return err
 	}
+
+	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), recordLimit) // the relay may be stopped as soon as it has logged the wait
+	defer done()
 
 	trial := t.trial
 	trial.Waited = true
