@@ -104,7 +104,7 @@ func (d *dispatcher) suspend(p *partition) {
 }
 
 // admitLocked lets the worker of p handle events on server.
-func (d *dispatcher) admitLocked(p *partition, server string) {
+func (d *dispatcher) admitLocked(p *partition, server serverID) {
 	if p.position.server != server {
 		for _, e := range p.queue {
 			e.done = false // the position does not cover it
@@ -177,7 +177,7 @@ func (d *dispatcher) markStored(positions []*position, updates []positionUpdate)
 }
 
 // lapse lets partitions continue although their positions cannot be read or stored.
-func (d *dispatcher) lapse(positions []*position, server string) {
+func (d *dispatcher) lapse(positions []*position, server serverID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 

@@ -55,6 +55,7 @@ const (
 	stateBlocked          = "WR001"
 	stateOtherConsumer    = "WR002"
 	stateUniqueKeyChanged = pgerrcode.InvalidColumnReference // no constraint matches ON CONFLICT
+	stateRestoring        = pgerrcode.ObjectInUse
 	classDataException    = "22"
 )
 
@@ -100,7 +101,8 @@ func namesBlockedEvent(message, id string) bool {
 	return strings.Contains(message, "event "+id+" is blocked")
 }
 
-// refusal is the error of a statement that the server has rejected for another reason than an outage, a failover or a conflict.
+// refusal is the error of a statement that the server has rejected for another reason than an outage, a failover, a restore,
+// a timeout or a conflict.
 type refusal struct{ error }
 
 func (r refusal) Unwrap() error { return r.error }
@@ -110,8 +112,11 @@ func isRefusal(err error) bool { return errors.As(err, new(refusal)) }
 // markRefusal wraps the error of a statement if it is a refusal.
 func markRefusal(err error) error {
 	state := sqlState(err)
-	shutdown := strings.HasPrefix(state, "57P")
-	if state == "" || shutdown || state == pgerrcode.ReadOnlySQLTransaction || pgerrcode.IsConnectionException(state) || pgerrcode.IsTransactionRollback(state) {
+	switch state {
+	case "", pgerrcode.ReadOnlySQLTransaction, pgerrcode.LockNotAvailable, stateRestoring:
+		return err
+	}
+	if pgerrcode.IsOperatorIntervention(state) || pgerrcode.IsConnectionException(state) || pgerrcode.IsTransactionRollback(state) {
 		return err
 	}
 	return refusal{err}

@@ -32,8 +32,8 @@ type receipt struct {
 	// Stored is the last position that was stored, or noOffset. It can be below Committed, because a rebalance
 	// or a shutdown does not wait for the database.
 	Stored int64 `json:"stored"`
-	// Server is where the events after Stored were handled. Another server may lack them.
-	Server string `json:"server"`
+	// The server on which the events after Stored were handled. Another one may lack them.
+	serverID
 	// First is where consumption began. It is the position in a backup that is older than the partition's row.
 	First checkpoint `json:"first"`
 	// Lapsed is set while positions cannot be stored, so that Stored may be arbitrarily old.
@@ -69,7 +69,7 @@ type position struct {
 	topicID string // empty until it has been looked up
 	next    int64  // the offset of the first unfinished event
 	receipt receipt
-	server  string // on which its events are handled; see serverSQL
+	server  serverID // on which its events are handled
 
 	// The leader epochs of the records before next and receipt.Stored, with which kgo detects a truncated log.
 	leaderEpoch, storedEpoch int32
@@ -134,7 +134,7 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 	}
 
 	lost := has.Offset < r.Stored
-	moved := r.Server != db.server && !r.Lapsed
+	moved := r.serverID.differs(db.server) && !r.Lapsed
 	olderThanKeep := policy.keep > 0 && db.Now-has.At >= policy.keep.Milliseconds()
 	expired := pruned || olderThanKeep
 	switch {
@@ -169,5 +169,5 @@ func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 		*r = receipt{Database: db.Database, Owner: db.owner, TopicID: p.topicID, Stored: noOffset, First: checkpoint{Offset: p.next, At: db.Now}}
 		p.stored = false
 	}
-	r.Server = db.server
+	r.serverID = db.server
 }

@@ -20,7 +20,7 @@ func TestRowThatARewindMayUse(t *testing.T) {
 		"restored":                                   {30, checkpoint{10, 2000}, rewind, 10},
 	} {
 		p := &position{next: 30, receipt: receipt{Stored: test.stored, First: checkpoint{10, 1000}}}
-		db := storedPositions{server: "new", byKey: map[positionKey]checkpoint{p.key(): test.row}}
+		db := storedPositions{server: serverID{Server: "new"}, byKey: map[positionKey]checkpoint{p.key(): test.row}}
 		if got, has := p.compare(db, rewindPolicy{}); got != test.want || has.Offset != test.offset {
 			t.Errorf("%s: verdict %d at offset %d, want %d at %d", name, got, has.Offset, test.want, test.offset)
 		}

@@ -3,45 +3,7 @@ package inbox
 import (
 	"context"
 	"encoding/json"
-	"fmt"
-	"strings"
 )
-
-// serverSQL is a text that changes whenever the database may have lost commits. Besides the server's start time, it has the path of
-// the positions' table, whose name is parameter n, because a database can be restored on a running server.
-func serverSQL(n int) string {
-	return fmt.Sprintf("pg_catalog.concat(extract(epoch FROM pg_catalog.pg_postmaster_start_time()), ' ', "+
-		"pg_catalog.pg_relation_filepath(pg_catalog.to_regclass($%d::pg_catalog.text)))", n)
-}
-
-// on returns a copy of the inbox that writes only on that server, and otherwise fails with errServerChanged.
-func (in *Inbox[Tx]) on(server string) *Inbox[Tx] {
-	bound := *in
-	bound.server = server
-	return &bound
-}
-
-// call runs a SELECT that returns one value, and checks the server if the inbox is bound to one.
-func (in *Inbox[Tx]) call(ctx context.Context, tx Tx, result any, query string, args ...any) error {
-	if in.server == "" {
-		return in.row(ctx, tx, query, args...).Scan(result)
-	}
-	_, err := in.callAndIdentify(ctx, tx, result, query, args...)
-	return err
-}
-
-// callAndIdentify is call, and returns the server. A separate statement would cost a round trip, and a proxy might send it to a standby.
-func (in *Inbox[Tx]) callAndIdentify(ctx context.Context, tx Tx, result any, query string, args ...any) (server string, err error) {
-	args = append(args, in.positionTable)
-	query = "SELECT " + serverSQL(len(args)) + "," + strings.TrimPrefix(query, "SELECT")
-	if err := in.row(ctx, tx, query, args...).Scan(&server, result); err != nil {
-		return "", err
-	}
-	if in.server != "" && server != in.server {
-		return "", errServerChanged
-	}
-	return server, nil
-}
 
 // positionKey identifies a row of inbox_position among those of a consumer and a group.
 type positionKey struct {
@@ -71,7 +33,7 @@ type storedPositions struct {
 		checkpoint
 	} `json:"positions"`
 
-	server string // empty if the function has failed
+	server serverID
 	owner  string // see ownerID
 	byKey  map[positionKey]checkpoint
 }
@@ -81,6 +43,23 @@ func (s storedPositions) find(p *position) (checkpoint, bool) {
 		return c, true
 	}
 	return checkpoint{Offset: noOffset}, false
+}
+
+// readPositions is positions without updates. After a refusal, the result has only the server that has refused. The end of a
+// restore can fail a waiting statement, and the first refusal could then be attributed to the restored database.
+func (in *Inbox[Tx]) readPositions(ctx context.Context, group string) (storedPositions, error) {
+	stored, err := in.positions(ctx, group)
+	if !isRefusal(err) {
+		return stored, err
+	}
+
+	server, err := in.identify(ctx)
+	if err != nil {
+		return storedPositions{}, err
+	}
+	stored, err = in.on(server).positions(ctx, group)
+	stored.server = server
+	return stored, err
 }
 
 // positions stores updates, and returns all positions of the consumer in group.
@@ -94,7 +73,7 @@ func (in *Inbox[Tx]) positions(ctx context.Context, group string, updates ...pos
 		return markRefusal(err)
 	})
 	if err != nil {
-		return stored, err
+		return storedPositions{}, err
 	}
 	if err := json.Unmarshal([]byte(result), &stored); err != nil {
 		return storedPositions{}, refusal{err}

@@ -80,7 +80,11 @@ func (r *rewinder[Tx]) sync(ctx context.Context) error {
 	}
 	positions, lookupErr := r.lookUpTopics(ctx, positions)
 
-	db, err := r.call(ctx, "")
+	var db storedPositions
+	err := r.withConnection(ctx, func(ctx context.Context) (err error) {
+		db, err = r.inbox.readPositions(ctx, r.client.group)
+		return err
+	})
 	if isRefusal(err) {
 		r.queues.lapse(positions, db.server)
 	}
@@ -94,7 +98,10 @@ func (r *rewinder[Tx]) sync(ctx context.Context) error {
 		return lookupErr
 	}
 
-	_, err = r.call(ctx, db.server, updates...)
+	err = r.withConnection(ctx, func(ctx context.Context) error {
+		_, err := r.inbox.on(db.server).positions(ctx, r.client.group, updates...)
+		return err
+	})
 	if isRefusal(err) {
 		r.queues.lapse(positions, db.server)
 	}
@@ -106,10 +113,10 @@ func (r *rewinder[Tx]) sync(ctx context.Context) error {
 	return lookupErr
 }
 
-// call runs inbox_positions on server, or on any if that is empty. Its timeout excludes the wait for slow handlers.
-func (r *rewinder[Tx]) call(ctx context.Context, server string, updates ...positionUpdate) (storedPositions, error) {
+// withConnection runs query within the limit on transactions. Its timeout excludes the wait for slow handlers.
+func (r *rewinder[Tx]) withConnection(ctx context.Context, query func(context.Context) error) error {
 	if err := r.slots.Acquire(ctx, 1); err != nil {
-		return storedPositions{}, err
+		return err
 	}
 	defer r.slots.Release(1)
 
@@ -118,7 +125,7 @@ func (r *rewinder[Tx]) call(ctx context.Context, server string, updates ...posit
 		ctx, cancel = context.WithTimeout(ctx, positionsTimeout)
 		defer cancel()
 	}
-	return r.inbox.on(server).positions(ctx, r.client.group, updates...)
+	return query(ctx)
 }
 
 // lookUpTopics returns those of positions whose topic id is known. Before Kafka 2.8, all ids are zero.
@@ -165,19 +172,22 @@ func (r *rewinder[Tx]) warn(err error) {
 	}
 	r.lastWarning = err.Error()
 
-	if !isRefusal(err) {
-		r.log.Warn("cannot compare the offsets with the database; will retry", "error", err)
-		return
+	const (
+		waits  = "cannot compare the offsets with the database; will retry"
+		lapses = "cannot store the partitions' positions, so the consumer may not rewind after a restore of its database"
+	)
+	switch state := sqlState(err); {
+	case state == pgerrcode.LockNotAvailable:
+		r.log.Warn(waits, "error", err, "remedy", "unless a restore is running, end the transaction that locks "+r.inbox.positionTable)
+	case state == stateRestoring:
+		r.log.Warn(waits, "error", err, "remedy", "unless a restore is running, "+installHint)
+	case !isRefusal(err):
+		r.log.Warn(waits, "error", err)
+	case state == pgerrcode.InsufficientPrivilege:
+		r.log.Warn(lapses, "error", err, "remedy", "GRANT EXECUTE ON FUNCTION "+r.inbox.positionFunction+" TO the consumer's role")
+	default:
+		r.log.Warn(lapses, "error", err, "remedy", installHint)
 	}
-
-	remedy := installHint
-	switch sqlState(err) {
-	case pgerrcode.InsufficientPrivilege:
-		remedy = "GRANT EXECUTE ON FUNCTION " + r.inbox.positionFunction + " TO the consumer's role"
-	case pgerrcode.LockNotAvailable:
-		remedy = "end the transaction that locks " + r.inbox.positionTable
-	}
-	r.log.Warn("cannot store the partitions' positions, so the consumer may not rewind after a restore of its database", "error", err, "remedy", remedy)
 }
 
 // report logs one line for all partitions with the same verdict.

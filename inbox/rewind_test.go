@@ -295,27 +295,33 @@ func TestRewindToDeletedRecords(t *testing.T) {
 	}
 }
 
+func TestRewindWithTheReleasedFunctions(t *testing.T) {
+	singlyAndInBatches(t, func(t *testing.T, env *rewindEnv) {
+		env.installReleased(t)
+		backup, _ := env.lose20(t)
+		env.db.Exec(t, backup)
+		env.awaitEffects(t, "false")
+		env.expectLogged(t, "level=", 1)
+	})
+}
+
 func TestConsumerWorksWithoutPositions(t *testing.T) {
 	t.Parallel()
 	for remedy, damage := range map[string]string{
 		"walrelay migrate inbox": `DROP FUNCTION inbox_positions; DROP TABLE inbox_position`,
 		"23514":                  `ALTER TABLE inbox_position ADD CHECK (consumer = '')`,
-		"end the transaction":    `BEGIN; LOCK inbox_position`,
 	} {
 		t.Run(remedy, func(t *testing.T) {
 			t.Parallel()
 			env := newRewindEnv(t, harness.Postgres(t).Database(t), 1)
-			conn := env.db.Connect(t)
-			_, err := conn.Exec(t.Context(), damage)
-			check(t, err)
+			env.db.Exec(t, damage)
 
 			env.run(t, inbox.Consumer[pgx.Tx]{})
 			env.consume(t)
 			env.awaitEffects(t, "false")
 			env.output.await(t, remedy)
 
-			_, err = conn.Exec(t.Context(), `ROLLBACK; ALTER TABLE IF EXISTS inbox_position DROP CONSTRAINT IF EXISTS inbox_position_consumer_check`)
-			check(t, err)
+			env.db.Exec(t, `ALTER TABLE IF EXISTS inbox_position DROP CONSTRAINT IF EXISTS inbox_position_consumer_check`)
 			installInbox(t, env.db)
 			env.await(t, `SELECT sum(next_offset) FROM inbox_position`, "20")
 			env.expectLogged(t, "rewinding", 0)

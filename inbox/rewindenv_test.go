@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -83,11 +84,23 @@ func (env *rewindEnv) connectToKafka(t *testing.T) {
 }
 
 func (env *rewindEnv) switchTo(t *testing.T, db *harness.Database) {
-	pool, err := pgxpool.New(t.Context(), db.URL())
+	env.db = db
+	env.connect(t, db.URL())
+}
+
+func (env *rewindEnv) connect(t *testing.T, url string) {
+	pool, err := pgxpool.New(t.Context(), url)
 	check(t, err)
 	t.Cleanup(pool.Close)
-	env.db = db
 	env.pool.Store(pool)
+}
+
+// installReleased replaces the inbox with that of the latest release.
+func (env *testEnv) installReleased(t *testing.T) {
+	released, err := os.ReadFile("../migrations/testdata/released/inbox.sql")
+	check(t, err)
+	functions := env.db.Text(t, `SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc WHERE proname LIKE 'inbox\_%' AND prosecdef`)
+	env.db.Exec(t, `DROP FUNCTION `+functions+`;`+string(released))
 }
 
 // backup returns the statements that restore the present rows.

@@ -227,7 +227,7 @@ func installFirstVersion(t *testing.T, conn *pgx.Conn, o Options) {
 	pairs := slices.Concat(producer, consumer,
 		[]string{"{{.InboxLettersLiteral}}", `'public.inbox_dead_letter'`, "{{.InboxLettersIndex}}", `'inbox_dead_letter_key'`})
 
-	for _, name := range []string{"append.sql", "inbox.sql"} {
+	for _, name := range []string{"append.sql", "inbox_first.sql"} {
 		if err := apply(t.Context(), conn, o, loadReleased(t, name, o, pairs...)); err != nil {
 			t.Fatal(err)
 		}
@@ -285,6 +285,21 @@ func TestFunctionsUpgradeAndRollBack(t *testing.T) {
 	})
 }
 
+func TestPositionsSurviveUpgradeAndRollback(t *testing.T) {
+	t.Parallel()
+	conn := database(t).Connect(t)
+	released := loadReleased(t, "inbox.sql", defaults(t)).SQL
+	exec(t, conn, released)
+	const state = `jsonb_path_query_array(inbox_positions('c', 'g', '[]'), '$.positions[*].offset')::text || (inbox_positions('c', 'g', '[]')->>'database')`
+	exec(t, conn, `select inbox_positions('c', 'g', '[{"topic": "t", "topic_id": "1", "partition": 0, "offset": 7}]')`)
+	want := text(t, conn, state)
+
+	installInbox(t, conn)
+	expect(t, conn, state, want)
+	exec(t, conn, released)
+	expect(t, conn, state, want)
+}
+
 func TestPositionDecreasesOnlyByAReset(t *testing.T) {
 	t.Parallel()
 	conn := database(t).Connect(t)
@@ -299,6 +314,35 @@ func TestPositionDecreasesOnlyByAReset(t *testing.T) {
 	store("other", `"topic_id": "1", "offset": 9`, "[9]")
 	store("g", `"topic_id": "1", "offset": 5, "reset": true`, "[5]")
 	expect(t, conn, `select count(*) from inbox_position where consumer = ''`, "1")
+}
+
+// A restore creates the table, loads its rows, and only then adds the indexes.
+func TestPositionsDuringARestore(t *testing.T) {
+	t.Parallel()
+	conn := database(t).Connect(t)
+	installInbox(t, conn)
+	exec(t, conn, `alter table inbox_position drop constraint inbox_position_pkey; drop index inbox_position_consumer_idx`)
+	refuses(t, conn, `select inbox_positions('c', 'g', '[]')`, "55006", "as during a restore")
+
+	exec(t, conn, `insert into inbox_position values ('', '', '', 'restored', 0, 0, now());
+		alter table inbox_position add primary key (consumer, consumer_group, topic, topic_id, partition)`)
+	expect(t, conn, `inbox_positions('c', 'g', '[]')->>'database'`, "restored")
+	exec(t, conn, `create unique index on inbox_position (consumer) where consumer = ''`)
+}
+
+func TestInstallerRepairsASecondDatabaseID(t *testing.T) {
+	t.Parallel()
+	conn := database(t).Connect(t)
+	installInbox(t, conn)
+	want := text(t, conn, `select string_agg(indexdef, '; ' order by indexname) from pg_indexes where tablename = 'inbox_position'`)
+	exec(t, conn, `alter table inbox_position drop constraint inbox_position_pkey; drop index inbox_position_consumer_idx;
+		insert into inbox_position values ('', '', '', 'inserted', 0, 0, now()), ('', '', '', 'restored', 0, 0, now() - interval '1 day')`)
+
+	for range 2 {
+		installInbox(t, conn)
+		expect(t, conn, `inbox_positions('c', 'g', '[]')->>'database'`, "restored")
+		expect(t, conn, `select string_agg(indexdef, '; ' order by indexname) from pg_indexes where tablename = 'inbox_position'`, want)
+	}
 }
 
 func TestPruneInvalidatesOnlyOlderPositions(t *testing.T) {

@@ -167,10 +167,16 @@ begin
         topic_id text collate "C" not null,
         partition integer not null,
         next_offset bigint not null,
-        stored_at timestamptz not null,
-        primary key (consumer, consumer_group, topic, topic_id, partition))', position_table);
-    execute format('create unique index on %s (consumer) where consumer = %L', position_table, '');
+        stored_at timestamptz not null)', position_table);
     execute format('alter table %s owner to %s', position_table, owner);
+  end if;
+  -- A failed restore leaves the table without its indexes, and possibly with a second id. The offsets in Kafka have the older one.
+  if not exists (select from pg_index where indrelid = position_table::regclass and indisprimary) then
+    execute format('alter table %s add primary key (consumer, consumer_group, topic, topic_id, partition)', position_table);
+  end if;
+  if not exists (select from pg_index where indrelid = position_table::regclass and indisunique and indpred is not null) then
+    execute format('lock table %1$s; delete from %1$s where ctid in (select ctid from %1$s where consumer = %2$L order by stored_at offset 1);
+      create unique index on %1$s (consumer) where consumer = %2$L', position_table, '');
   end if;
 
   -- A claim that commits by itself loses the event if the consumer crashes before the effect. In
@@ -408,14 +414,19 @@ end
 $body$, dead_letters, format(key_hash, 'e.key', 'e.topic', 'e.consumer'), format(key_hash, 'l.key', 'l.topic', 'l.consumer')));
 
   -- Stores the given positions, and returns all of the group. The id is created here, so that a copy of the schema gets its own.
-  -- After the timeout, the consumer continues without positions.
+  -- A restore adds the primary key after it has loaded the rows. Until then, the table only seems to lack an id and positions.
   execute format('create or replace function %s(consumer text, consumer_group text, updates jsonb)
     returns jsonb language plpgsql %s set lock_timeout = 2000 as %L', positions, definer, format($body$
 #variable_conflict use_column
 declare
   u pg_catalog.record;
 begin
-  insert into %1$s values ('', '', '', pg_catalog.gen_random_uuid()::text, 0, 0, pg_catalog.now()) on conflict do nothing;
+  lock table %1$s in row exclusive mode;
+  if not exists (select from pg_catalog.pg_index where indrelid = %1$L::pg_catalog.regclass::pg_catalog.oid and indisprimary) then
+    raise exception using errcode = '55006', message = %1$L::text || ' has no primary key, as during a restore';
+  end if;
+  insert into %1$s select '', '', '', pg_catalog.gen_random_uuid()::text, 0, 0, pg_catalog.now()
+  where not exists (select from %1$s p where p.consumer = '') on conflict do nothing;
   for u in
     select * from pg_catalog.jsonb_to_recordset($3) r (topic text, topic_id text, partition integer, "offset" bigint, reset boolean)
     where $1 <> '' order by topic, partition
