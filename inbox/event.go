@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/internal/textscan"
 	"walrelay/outbox/identity"
 )
 
@@ -59,6 +61,23 @@ func (e *Event) source() string {
 		return ""
 	}
 	return validText(source)
+}
+
+// createdAt returns the time of the event's row in RFC 3339, or "" if the record lacks it.
+func (e *Event) createdAt() string {
+	if e.isStructured() {
+		at, _, _ := textscan.Member(identity.WithoutSchemaID(e.Payload), []string{"time"}, nil)
+		return string(at)
+	}
+	if _, binary := e.Headers[identity.CloudEventsIDHeader]; binary && e.Headers[identity.NativeIDHeader] != e.ID {
+		return e.Headers["ce_time"]
+	}
+	return e.Headers["created_at"]
+}
+
+// isStructured reports whether the payload is the envelope of a CloudEvent. A native record can have any content type.
+func (e *Event) isStructured() bool {
+	return strings.HasPrefix(e.Headers["content-type"], identity.StructuredContentType) && e.Headers[identity.NativeIDHeader] != e.ID
 }
 
 // location returns topic/partition/offset, or the topic alone for a retried dead letter.

@@ -64,7 +64,7 @@ func TestNoEventIsHandledDuringARestore(t *testing.T) {
 // crashableServer has asynchronous commits, which loseCommits can lose.
 func crashableServer(t *testing.T) *harness.Server {
 	return harness.Fresh(t, harness.NoSync(), harness.Setting("synchronous_commit", "off"), harness.Setting("autovacuum", "off"),
-		harness.Setting("bgwriter_lru_maxpages", "0"), harness.Setting("wal_buffers", "16MB"))
+		harness.Setting("bgwriter_lru_maxpages", "0"), harness.Setting("wal_buffers", "16MB"), harness.Setting("restore_command", "false"))
 }
 
 // loseCommits crashes a process of the server, which keeps its start time, and loses what is committed during the call of do.

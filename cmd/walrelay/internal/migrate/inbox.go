@@ -24,7 +24,7 @@ Claims, dead letters and grants are preserved. "walrelay migrate up --functions"
   inbox_next(consumer, after)                           returns the next dead letter to retry
   inbox_prune_consumer(consumer, older_than)            deletes one consumer's old claims
   inbox_prune(older_than)                               deletes the old claims of all consumers
-  inbox_positions(…)                                    lets the Go consumer rewind after a restore
+  inbox_positions(…), inbox_lost_events(…)              let the Go consumer rewind after a restore
 
 An existing table is used unchanged. It needs a unique key on (consumer, event_id) or (event_id).
 
