@@ -12,6 +12,7 @@ import (
 
 	"walrelay/outbox"
 	"walrelay/test/harness"
+	"walrelay/test/staterow"
 )
 
 const sampleUUID = "01930000-0000-7000-8000-00000000002a"
@@ -227,7 +228,7 @@ func installFirstVersion(t *testing.T, conn *pgx.Conn, o Options) {
 	pairs := slices.Concat(producer, consumer,
 		[]string{"{{.InboxLettersLiteral}}", `'public.inbox_dead_letter'`, "{{.InboxLettersIndex}}", `'inbox_dead_letter_key'`})
 
-	for _, name := range []string{"append.sql", "inbox.sql"} {
+	for _, name := range []string{"append.sql", "inbox_first.sql"} {
 		if err := apply(t.Context(), conn, o, loadReleased(t, name, o, pairs...)); err != nil {
 			t.Fatal(err)
 		}
@@ -285,6 +286,21 @@ func TestFunctionsUpgradeAndRollBack(t *testing.T) {
 	})
 }
 
+func TestPositionsSurviveUpgradeAndRollback(t *testing.T) {
+	t.Parallel()
+	conn := database(t).Connect(t)
+	released := loadReleased(t, "inbox.sql", defaults(t)).SQL
+	exec(t, conn, released)
+	const state = `jsonb_path_query_array(inbox_positions('c', 'g', '[]'), '$.positions[*].offset')::text || (inbox_positions('c', 'g', '[]')->>'database')`
+	exec(t, conn, `select inbox_positions('c', 'g', '[{"topic": "t", "topic_id": "1", "partition": 0, "offset": 7}]')`)
+	want := text(t, conn, state)
+
+	installInbox(t, conn)
+	expect(t, conn, state, want)
+	exec(t, conn, released)
+	expect(t, conn, state, want)
+}
+
 func TestPositionDecreasesOnlyByAReset(t *testing.T) {
 	t.Parallel()
 	conn := database(t).Connect(t)
@@ -299,6 +315,35 @@ func TestPositionDecreasesOnlyByAReset(t *testing.T) {
 	store("other", `"topic_id": "1", "offset": 9`, "[9]")
 	store("g", `"topic_id": "1", "offset": 5, "reset": true`, "[5]")
 	expect(t, conn, `select count(*) from inbox_position where consumer = ''`, "1")
+}
+
+// A restore creates the table, loads its rows, and only then adds the indexes.
+func TestPositionsDuringARestore(t *testing.T) {
+	t.Parallel()
+	conn := database(t).Connect(t)
+	installInbox(t, conn)
+	exec(t, conn, `alter table inbox_position drop constraint inbox_position_pkey; drop index inbox_position_consumer_idx`)
+	refuses(t, conn, `select inbox_positions('c', 'g', '[]')`, "55006", "as during a restore")
+
+	exec(t, conn, `insert into inbox_position values ('', '', '', 'restored', 0, 0, now());
+		alter table inbox_position add primary key (consumer, consumer_group, topic, topic_id, partition)`)
+	expect(t, conn, `inbox_positions('c', 'g', '[]')->>'database'`, "restored")
+	exec(t, conn, `create unique index on inbox_position (consumer) where consumer = ''`)
+}
+
+func TestInstallerRepairsASecondDatabaseID(t *testing.T) {
+	t.Parallel()
+	conn := database(t).Connect(t)
+	installInbox(t, conn)
+	want := text(t, conn, `select string_agg(indexdef, '; ' order by indexname) from pg_indexes where tablename = 'inbox_position'`)
+	exec(t, conn, `alter table inbox_position drop constraint inbox_position_pkey; drop index inbox_position_consumer_idx;
+		insert into inbox_position values ('', '', '', 'inserted', 0, 0, now()), ('', '', '', 'restored', 0, 0, now() - interval '1 day')`)
+
+	for range 2 {
+		installInbox(t, conn)
+		expect(t, conn, `inbox_positions('c', 'g', '[]')->>'database'`, "restored")
+		expect(t, conn, `select string_agg(indexdef, '; ' order by indexname) from pg_indexes where tablename = 'inbox_position'`, want)
+	}
 }
 
 func TestPruneInvalidatesOnlyOlderPositions(t *testing.T) {
@@ -320,7 +365,7 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 	db := database(t)
 	owner, _ := withFunctions(t, db, defaults(t))
 	for page, want := range map[string]string{
-		"consumers": "inbox_claim 4, inbox_next 1, inbox_positions 1, inbox_prune_consumer 1, inbox_set_aside 1",
+		"consumers": "inbox_claim 4, inbox_lost_events 1, inbox_next 1, inbox_positions 1, inbox_prune_consumer 1, inbox_set_aside 1",
 		"producers": "outbox_append 8, outbox_append_many 3",
 	} {
 		doc, err := os.ReadFile("../docs/events/" + page + ".md")
@@ -339,4 +384,32 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 		expect(t, owner, `select string_agg(proname || ' ' || n, ', ' order by proname) from (select proname, count(*) as n from pg_proc
 			where (prosecdef or proname = 'outbox_append') and has_function_privilege('`+role+`', oid, 'execute') group by 1) f`, want)
 	}
+}
+
+func TestLostEventsNeedProof(t *testing.T) {
+	t.Parallel()
+	db := database(t)
+	conn := db.Connect(t)
+	role := harness.Name(t)
+	exec(t, conn, `create role `+role+`; create table events (nr int primary key, ref text unique, at timestamptz);
+		insert into events values (1, '1', '2026-01-02'), (2, '2', '2026-01-02'), (3, '3', '2026-01-02');
+		create table walrelay_state (outbox text, shard int, snapshot text, updated_at timestamptz)`)
+	t.Cleanup(func() { db.DropRole(t, role) })
+	exec(t, conn, `revoke create on schema public from public`)
+	installInbox(t, conn)
+	exec(t, conn, overloads)
+
+	lost := func(source, eventID, want string) {
+		t.Helper()
+		exec(t, conn, fmt.Sprintf(`delete from walrelay_state; insert into walrelay_state values ('events/1of2', %s, '{"current": {"service": "other", "variables":
+			{"ROUTER_SOURCE": "a/b", "OUTBOX_COLUMN_ID": "nr", "OUTBOX_COLUMN_EVENT_ID": "%s", "OUTBOX_COLUMN_CREATED_AT": "at"}}}')`, staterow.Settings, eventID))
+		// The rows are the same, later, earlier and missing.
+		expect(t, conn, `inbox_lost_events('`+source+`', '{1,2,3,4}', '{2026-01-02,2026-01-01,2026-01-03,2026-01-03}', 0)`, want)
+	}
+	lost("a/b/public.events", "-", "0100")
+	lost("a/b/public.events", "ref", "0000") // the application may reuse a text id after deleting its row
+	lost("a/c/public.events", "-", "")
+	lost("a/b/public.other", "-", "")
+	exec(t, conn, `alter table events owner to `+role)
+	lost("a/b/public.events", "-", "")
 }
