@@ -89,18 +89,55 @@ begin
   where i.indrelid = target and i.indisunique and i.indisvalid and i.indimmediate and i.indpred is null and i.indexprs is null
     and names in (array['event_id'], array['consumer', 'event_id'])
   order by cardinality(names) limit 1;
-  if not found then
-    raise exception '% has no unique key on event_id, or on consumer and event_id: alter table % add unique (event_id)', inbox, inbox;
-  end if;
 
   select array_agg(attname), string_agg(quote_ident(attname), ', ') filter (
       where attnotnull and not atthasdef and attidentity = '' and attname not in ('event_id', 'consumer', 'topic', 'processed_at')),
     max('event_ref::' || format_type(atttypid, -1)) filter (where attname = 'event_id')
   into columns, missing, typed_id
   from pg_attribute where attrelid = target and attnum > 0 and not attisdropped;
-  if missing is not null then
-    raise exception 'cannot install %: it has no value for % of %: give each such column a default', {{.ClaimText}}, missing, target;
-  end if;
+
+  -- Any other column may tell consumers apart. A key without it would let one consumer skip the events of another.
+  declare
+    new_table constant pg_catalog.text := 'install the inbox under a new name, with walrelay migrate inbox --table, and copy the handled ids to it';
+    other_columns pg_catalog.text;
+    other_key pg_catalog.text;
+    renamable pg_catalog.name; -- the text column that forms a unique key with event_id
+  begin
+    select string_agg(quote_ident(a.attname), ', ' order by a.attnum), min(a.attname) filter (where t.typcategory = 'S' and exists (
+        select from pg_index i
+        where i.indrelid = target and i.indisunique and i.indisvalid and i.indimmediate and i.indpred is null
+          and i.indnkeyatts = 2 and array[i.indkey[0], i.indkey[1]] @> array[a.attnum, e.attnum]))
+    into other_columns, renamable
+    from pg_attribute a join pg_type t on t.oid = a.atttypid, pg_attribute e
+    where (e.attrelid, e.attname) = (target, 'event_id') and 'consumer' <> all (columns)
+      and a.attrelid = target and a.attnum > 0 and not a.attisdropped and a.attname not in ('event_id', 'topic') and t.typcategory <> 'D';
+
+    select min(indexrelid::regclass::text) into other_key from pg_index
+    where indrelid = target and (indisunique or indisexclusion) and pg_get_indexdef(indexrelid) ~ ' USING .*[( ]event_id[^[:alnum:]_]';
+
+    if unique_key is null then
+      raise exception '% has no unique key on event_id, or on consumer and event_id: %', inbox, case
+        when typed_id is null then 'rename the column that has the id of the event to event_id'
+        when renamable is not null then format('if %1$I does not name the consumer, %2$s; if it does, keep using the names in it, '
+          'and rename it, also in the programs that use it: alter table %3$s rename column %1$I to consumer', renamable, new_table, inbox)
+        when other_key is not null then format('the inbox cannot use the key %s, and a narrower one could skip events: %s', other_key, new_table)
+        when 'consumer' = any (columns) then format('alter table %s add unique (consumer, event_id)', inbox)
+        when other_columns is not null then format('if one of its other columns (%s) names the consumer, rename that to consumer; '
+          'only if a single consumer uses the table, add a unique key on event_id', other_columns)
+        else format('alter table %s add unique (event_id)', inbox) end;
+    end if;
+
+    if missing is not null then
+      raise exception 'cannot install %: it has no value for % of %: %', {{.ClaimText}}, missing, target, case
+        when 'consumer' = any (columns) then 'give each such column a default'
+        else 'if such a column names the consumer, rename it to consumer; give the others a default' end;
+    end if;
+
+    if renamable is not null then
+      raise warning 'if % of % names the consumer, each consumer skips the events of the others: rename it to consumer, '
+        'drop the unique key on event_id alone, and run walrelay migrate inbox again', quote_ident(renamable), target;
+    end if;
+  end;
 
 {{.SearchPath}}
 
