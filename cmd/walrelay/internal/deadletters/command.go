@@ -10,13 +10,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/deadletters/display"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/requests"
 	"walrelay/config"
 	"walrelay/postgres/deadletter"
 )
-
-const listLimit = 50 // default for text output
 
 func Command() *cobra.Command {
 	return cli.CommandGroup(&cobra.Command{
@@ -85,7 +84,7 @@ func newListCommand() *cobra.Command {
 		},
 	}
 
-	f.add(cmd, listLimit, "list the first `n` rows; 0 lists all, the default with --json")
+	f.add(cmd, display.ListLimit, "list the first `n` rows; 0 lists all, the default with --json")
 	return cmd
 }
 

@@ -6,22 +6,18 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
-	"unicode/utf8"
 
+	"walrelay/cmd/walrelay/internal/deadletters/display"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/settle"
 	"walrelay/sink"
 )
-
-const secondLayout = "2006-01-02 15:04:05"
 
 // Printing a payload that is too large for Kafka would scroll the error off the screen.
 const (
@@ -45,86 +41,38 @@ func printDeadLetters(w io.Writer, program string, chunks iter.Seq2[[]deadletter
 		return err
 	}
 
-	var table deadLetterTable
+	table := display.Table{Header: []string{"SINCE (UTC)", "KEY", "REASON", "CODE", "TOPIC", "TRIES", "EVENT ID"}}
+	hasPoison := false
 	for entries, err := range chunks {
 		if err != nil {
 			return err
 		}
-		if err := table.print(w, entries); err != nil {
+
+		lines := make([]display.Line, len(entries))
+		for i, l := range entries {
+			lines[i].Cells = []string{l.CreatedAt.UTC().Format(printer.MinuteLayout), printer.Clip(keyOf(l), 16),
+				printer.Escape(string(l.Reason)), printer.Escape(printer.Dash(l.Code)), printer.Clip(printer.Dash(l.Topic), 32),
+				printer.Dash(attempts(l)), printer.Escape(l.EventID)}
+			if l.Reason == settle.Poison {
+				lines[i].Error = l.Error
+				hasPoison = true
+			}
+		}
+
+		if err := table.Print(w, lines); err != nil {
 			return err
 		}
 	}
 
-	fmt.Fprintf(w, "\n%s of %s, the oldest since %s UTC (%s)\n",
-		printer.Count(sum.Rows, "row"), printer.Count(sum.Keys, "key"), sum.Oldest.UTC().Format(printer.MinuteLayout), printer.Ago(*sum.Oldest, now))
-	if table.rows < sum.Rows {
-		fmt.Fprintf(w, "These are the first %d; --limit 0 lists all.\n", table.rows)
-	}
+	table.PrintTotals(w, printer.Count(sum.Rows, "row")+" of "+printer.Count(sum.Keys, "key"), sum.Rows, *sum.Oldest, now)
 
 	hint := "Details: " + program + " dead-letter show <event id>."
-	if table.hasPoison {
+	if hasPoison {
 		hint += " After fixing the cause: " + program + " dead-letter retry"
 	}
 
 	_, err := fmt.Fprintln(w, hint)
 	return err
-}
-
-// deadLetterTable prints a list in chunks. A later chunk can only widen the columns.
-type deadLetterTable struct {
-	widths    [6]int // of all columns but the last
-	rows      int
-	hasPoison bool
-	lastError string
-}
-
-type deadLetterCells [7]string
-
-func (t *deadLetterTable) print(w io.Writer, entries []deadletter.Entry) error {
-	header := deadLetterCells{"SINCE (UTC)", "KEY", "REASON", "CODE", "TOPIC", "TRIES", "EVENT ID"}
-	t.widen(header)
-	lines := make([]deadLetterCells, len(entries))
-	for i, l := range entries {
-		lines[i] = deadLetterCells{l.CreatedAt.UTC().Format(printer.MinuteLayout), printer.Clip(keyOf(l), 16),
-			printer.Escape(string(l.Reason)), printer.Escape(printer.Dash(l.Code)), printer.Clip(printer.Dash(l.Topic), 32),
-			printer.Dash(attempts(l)), printer.Escape(l.EventID)}
-		t.widen(lines[i])
-	}
-
-	var text strings.Builder
-	for i, l := range entries {
-		if t.rows == 0 {
-			t.writeLine(&text, header)
-		}
-
-		t.writeLine(&text, lines[i])
-		t.rows++
-		if l.Reason != settle.Poison {
-			continue
-		}
-
-		t.hasPoison = true
-		if l.Error != "" && l.Error != t.lastError {
-			t.lastError = l.Error
-			fmt.Fprintf(&text, "  %s\n", printer.Fold(w, printer.Escape(strings.Join(strings.Fields(l.Error), " ")), 2, 2))
-		}
-	}
-
-	_, err := io.WriteString(w, text.String())
-	return err
-}
-
-func (t *deadLetterTable) widen(cells deadLetterCells) {
-	for i := range t.widths {
-		t.widths[i] = max(t.widths[i], utf8.RuneCountInString(cells[i]))
-	}
-}
-
-func (t *deadLetterTable) writeLine(text *strings.Builder, cells deadLetterCells) {
-	for i, width := range t.widths {
-		fmt.Fprintf(text, "%-*s  ", width, cells[i])
-	}
-	fmt.Fprintln(text, cells[len(t.widths)])
 }
 
 // showDeadLetter prints one row with all its columns.
@@ -135,14 +83,10 @@ func showDeadLetter(ctx context.Context, w io.Writer, program string, admin *dea
 	}
 
 	if asJSON {
-		row := make(map[string]*string, len(fields))
-		for _, f := range fields {
-			row[f.Name] = f.Value
-		}
 		return printer.JSON(w, []any{struct {
 			deadletter.Entry
 			Columns map[string]*string `json:"columns"`
-		}{l, row}})
+		}{l, display.ColumnMap(fields)}})
 	}
 
 	blocked, err := admin.CountBlockedBy(ctx, l)
@@ -162,58 +106,18 @@ func showDeadLetter(ctx context.Context, w io.Writer, program string, admin *dea
 
 	// The copy was made before the outbox row was marked, so its NULL would mislead.
 	fields = slices.DeleteFunc(fields, func(f deadletter.Field) bool { return f.Name == admin.PublishedAtColumn() && f.Value == nil })
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	line := func(name, value string) {
-		if value != "" {
-			fmt.Fprintf(table, "%s\t%s\n", name, printer.Escape(value))
-		}
-	}
-	line("dead-lettered", fmt.Sprintf("since %s UTC (%s)", l.CreatedAt.UTC().Format(secondLayout), printer.Ago(l.CreatedAt, time.Now())))
-	line("reason", strings.TrimSpace(string(l.Reason)+" "+l.Code))
-	line("error", l.Error)
-
-	if l.Reason == settle.Poison {
-		line("tried", fmt.Sprintf("%s, last %s UTC", printer.Count(l.Attempts, "time"), l.TriedAt.UTC().Format(secondLayout)))
-	}
-
-	line("topic", l.Topic)
-	line("key", keyOf(l))
-	line("position", l.Position)
-	line("request", l.Request)
-
-	if blocked > 0 {
-		line("blocks", printer.Count(blocked, "row"))
-	}
-
-	if err := table.Flush(); err != nil {
+	if err := display.Properties(w, properties(l, blocked)); err != nil {
 		return err
 	}
 
-	fmt.Fprintln(w, "\ncolumns:")
-	var long []deadletter.Field // printed after the table
-	for _, f := range fields {
-		f.Name = printer.Escape(f.Name)
-		switch {
-		case f.Value == nil:
-			fmt.Fprintf(table, "  %s\tNULL\n", f.Name)
-		case len(*f.Value) > 100 || strings.ContainsAny(*f.Value, "\n\t"):
-			long = append(long, f)
-		default:
-			fmt.Fprintf(table, "  %s\t%s\n", f.Name, *f.Value)
-		}
-	}
-
-	if err := table.Flush(); err != nil {
-		return err
-	}
-
-	for _, f := range long {
-		value := *f.Value
+	err = display.Columns(w, fields, func(value string) string {
 		if l.Code == string(sink.TooLarge) && len(value) > oversizedValue {
-			value = fmt.Sprintf("%.*s…\n(--json prints the whole value)", oversizedPreview, value)
+			return fmt.Sprintf("%.*s…\n(--json prints the whole value)", oversizedPreview, value)
 		}
-		// Indent the value, so that none of its lines can be mistaken for the command's own output.
-		fmt.Fprintf(w, "  %s (%d bytes):\n    %s\n", f.Name, len(*f.Value), strings.ReplaceAll(value, "\n", "\n    "))
+		return value
+	})
+	if err != nil {
+		return err
 	}
 
 	advice := deadLetterAdvice(program, admin, l, fields, original)
@@ -223,6 +127,29 @@ func showDeadLetter(ctx context.Context, w io.Writer, program string, admin *dea
 
 	_, err = fmt.Fprintf(w, "\n%s\n", advice)
 	return err
+}
+
+// properties describes a row that blocks so many others.
+func properties(l deadletter.Entry, blocked int) [][2]string {
+	var tried, blocks string
+	if l.Reason == settle.Poison {
+		tried = fmt.Sprintf("%s, last %s UTC", printer.Count(l.Attempts, "time"), l.TriedAt.UTC().Format(display.SecondLayout))
+	}
+	if blocked > 0 {
+		blocks = printer.Count(blocked, "row")
+	}
+
+	return [][2]string{
+		{"dead-lettered", display.Since(l.CreatedAt)},
+		{"reason", strings.TrimSpace(string(l.Reason) + " " + l.Code)},
+		{"error", l.Error},
+		{"tried", tried},
+		{"topic", l.Topic},
+		{"key", keyOf(l)},
+		{"position", l.Position},
+		{"request", l.Request},
+		{"blocks", blocks},
+	}
 }
 
 // missingValuesAdvice suggests the statements that complete a dead letter that predates a column.
@@ -349,42 +276,16 @@ func suggestedEdit(table editedTable, l deadletter.Entry, fields []deadletter.Fi
 	return anyColumn, "'<the correct value>'"
 }
 
-// printGroups prints what a request would cover. groups has the largest first.
+// printGroups prints what a request would cover, and how many rows it would unblock.
 func printGroups(w io.Writer, request string, groups []deadletter.Group, blocked int) error {
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(table, "TO %s\tREASON\tTOPIC\n", strings.ToUpper(request))
-	listed := min(len(groups), maxResultLines)
-	for _, g := range slices.Concat(groups[:listed], mergeByReason(groups[listed:])) {
-		fmt.Fprintf(table, "%d\t%s\t%s\n", g.Rows, printer.Escape(string(g.Reason)), printer.Escape(printer.Dash(g.Topic)))
-	}
-
-	if err := table.Flush(); err != nil {
+	if err := display.Groups(w, request, groups); err != nil {
 		return err
 	}
 
-	if listed < len(groups) {
-		fmt.Fprintln(w, "Add --dry-run --json to list every topic.")
-	}
 	if blocked > 0 {
 		fmt.Fprintf(w, "%s blocked by them would be published afterwards.\n", printer.Count(blocked, "row"))
 	}
-
 	return nil
-}
-
-// mergeByReason returns one group for each reason, with the number of its topics in place of a name.
-func mergeByReason(groups []deadletter.Group) (merged []deadletter.Group) {
-	rows := make(map[settle.DeadLetterReason]int)
-	topics := make(map[settle.DeadLetterReason]int)
-	for _, g := range groups {
-		rows[g.Reason] += g.Rows
-		topics[g.Reason]++
-	}
-
-	for _, reason := range slices.Sorted(maps.Keys(rows)) {
-		merged = append(merged, deadletter.Group{Reason: reason, Topic: "(" + printer.Count(topics[reason], "more topic") + ")", Rows: rows[reason]})
-	}
-	return merged
 }
 
 // attempts formats the number of publish attempts. Blocked and paused rows have none.
@@ -399,8 +300,5 @@ func keyOf(l deadletter.Entry) string {
 	if l.KeyUnknown {
 		return "(unknown)"
 	}
-	if l.Key == nil {
-		return "-"
-	}
-	return *l.Key
+	return display.Key(l.Key)
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"walrelay/cmd/walrelay/internal/deadletters/display"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/postgres/deadletter"
 )
@@ -116,7 +117,7 @@ func TestDryRunCountsTheSmallerGroupsByReason(t *testing.T) {
 	if len(lines) > 30 {
 		t.Fatalf("the preview has %d lines", len(lines))
 	}
-	expect(t, lines[1]+strings.Join(lines[maxResultLines:], ""), `9           poison  largest
+	expect(t, lines[1]+strings.Join(lines[display.MaxResultLines:], ""), `9           poison  largest
 2           poison  t18
 1           behind  (1 more topic)
 9962        poison  (4981 more topics)
@@ -137,7 +138,7 @@ func TestRequestResultCountsUnblockedPoisonRows(t *testing.T) {
 	if len(lines) > 30 {
 		t.Fatalf("the output has %d lines", len(lines))
 	}
-	expect(t, strings.Join(lines[maxResultLines:], ""), `… and 480 more: walrelay dead-letter list
+	expect(t, strings.Join(lines[display.MaxResultLines:], ""), `… and 480 more: walrelay dead-letter list
 1 row discarded, 3 rows unblocked and published
 `)
 }

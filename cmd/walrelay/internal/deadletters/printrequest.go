@@ -6,13 +6,11 @@ import (
 	"iter"
 	"time"
 
+	"walrelay/cmd/walrelay/internal/deadletters/display"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/settle"
 )
-
-// maxResultLines limits how many rows or topics are listed individually.
-const maxResultLines = 20
 
 // requestResult is the outcome of a retry or discard request.
 type requestResult struct {
@@ -32,7 +30,7 @@ type rowChanges struct {
 
 // ListsEveryRow reports whether the output also needs the selected rows that have left the dead-letter table.
 func (r requestResult) ListsEveryRow(asJSON bool) bool {
-	return asJSON || r.Selected.Count <= maxResultLines
+	return asJSON || r.Selected.Count <= display.MaxResultLines
 }
 
 // success is the outcome of a row that has left the dead-letter table.
@@ -88,8 +86,8 @@ func (r requestResult) Print(w io.Writer, asJSON bool) (remaining int, err error
 			if err := printer.JSON(w, []line{{c.Before, what, why}}); err != nil {
 				return 0, err
 			}
-		case listed <= maxResultLines:
-			printOutcome(w, c.Before, what, why)
+		case listed <= display.MaxResultLines:
+			display.Outcome(w, what, c.Before.EventID, keyOf(c.Before), why)
 		}
 	}
 
@@ -101,19 +99,11 @@ func (r requestResult) Print(w io.Writer, asJSON bool) (remaining int, err error
 	return remaining, r.printTotals(w, r.Selected.Count-remaining)
 }
 
-// printOmitted counts those of a list's rows that exceed maxResultLines.
+// printOmitted counts those of a list's rows that exceed display.MaxResultLines.
 func (r requestResult) printOmitted(w io.Writer, rows int) {
-	if rows > maxResultLines {
-		fmt.Fprintf(w, "… and %d more: %s dead-letter list\n", rows-maxResultLines, r.Program)
+	if rows > display.MaxResultLines {
+		fmt.Fprintf(w, "… and %d more: %s dead-letter list\n", rows-display.MaxResultLines, r.Program)
 	}
-}
-
-func printOutcome(w io.Writer, l deadletter.Entry, what, why string) {
-	text := fmt.Sprintf("%-9s  %s  key %s", what, printer.Escape(l.EventID), printer.Clip(keyOf(l), 16))
-	if why != "" {
-		text += "  " + printer.Escape(why)
-	}
-	fmt.Fprintln(w, text)
 }
 
 func (r requestResult) printTotals(w io.Writer, resolved int) error {
@@ -144,8 +134,8 @@ func (r requestResult) printUnblocked(w io.Writer) (published int, err error) {
 		}
 
 		poison++
-		if poison <= maxResultLines {
-			printOutcome(w, c.Before, "held", "was unblocked, but cannot be published either: "+c.After.Error)
+		if poison <= display.MaxResultLines {
+			display.Outcome(w, "held", c.Before.EventID, keyOf(c.Before), "was unblocked, but cannot be published either: "+c.After.Error)
 		}
 	}
 

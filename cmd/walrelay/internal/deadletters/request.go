@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/cli"
+	"walrelay/cmd/walrelay/internal/deadletters/display"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
 	"walrelay/postgres/deadletter"
@@ -115,19 +115,6 @@ func (f *deadLetterFlags) request(ctx context.Context, out io.Writer, admin *dea
 
 // confirm prompts before a discard. It fails if standard input is not interactive.
 func confirm(cmd *cobra.Command, selected deadletter.Selection, blocked int) error {
-	rows := printer.Count(selected.Len(), "row")
-	unconfirmed := cli.Usagef("%s would be discarded and never published: add --yes to confirm, or --dry-run to preview", rows)
-	if !printer.IsTerminal(cmd.InOrStdin()) {
-		return unconfirmed
-	}
-
-	if err := printGroups(cmd.ErrOrStderr(), deadletter.Discard, selected.Groups(), blocked); err != nil {
-		return err
-	}
-
-	answer, err := cli.Ask(cmd, fmt.Sprintf("They will never be published. Type %d to discard %s: ", selected.Len(), rows), unconfirmed)
-	if err == nil && answer != strconv.Itoa(selected.Len()) {
-		return errors.New("nothing was discarded")
-	}
-	return err
+	preview := func(w io.Writer) error { return printGroups(w, deadletter.Discard, selected.Groups(), blocked) }
+	return display.Discard{Count: selected.Len(), Noun: "row", Never: "published", Preview: preview}.Confirm(cmd)
 }
