@@ -12,6 +12,10 @@ import (
 
 // Escape renders database text for one line of a terminal, with unprintable characters as escapes.
 func Escape(text string) string {
+	if !strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return text
+	}
+
 	var out strings.Builder
 	for _, r := range text {
 		if unicode.IsPrint(r) {

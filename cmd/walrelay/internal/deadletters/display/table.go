@@ -40,6 +40,7 @@ func (t *Table) Print(w io.Writer, lines []Line) error {
 		t.widen(l.Cells)
 	}
 
+	isTerminal := printer.IsTerminal(w) // Fold would ask for each line
 	var text strings.Builder
 	for _, l := range lines {
 		if t.lines == 0 {
@@ -48,10 +49,16 @@ func (t *Table) Print(w io.Writer, lines []Line) error {
 
 		t.writeCells(&text, l.Cells)
 		t.lines++
-		if l.Error != "" && l.Error != t.lastError {
-			t.lastError = l.Error
-			fmt.Fprintf(&text, "  %s\n", printer.Fold(w, printer.Escape(strings.Join(strings.Fields(l.Error), " ")), 2, 2))
+		if l.Error == "" || l.Error == t.lastError {
+			continue
 		}
+
+		t.lastError = l.Error
+		message := printer.Escape(strings.Join(strings.Fields(l.Error), " "))
+		if isTerminal {
+			message = printer.Fold(w, message, 2, 2)
+		}
+		text.WriteString("  " + message + "\n")
 	}
 
 	_, err := io.WriteString(w, text.String())
@@ -74,9 +81,10 @@ func (t *Table) widen(cells []string) {
 
 func (t *Table) writeCells(text *strings.Builder, cells []string) {
 	for i, width := range t.widths {
-		fmt.Fprintf(text, "%-*s  ", width, cells[i])
+		text.WriteString(cells[i])
+		text.WriteString(strings.Repeat(" ", width-utf8.RuneCountInString(cells[i])+2))
 	}
-	fmt.Fprintln(text, cells[len(t.widths)])
+	text.WriteString(cells[len(t.widths)] + "\n")
 }
 
 // Groups prints what a request would cover. groups has the largest first.
