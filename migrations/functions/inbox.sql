@@ -10,6 +10,8 @@
 --     {{.ClaimSQL}}(text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text),
 --     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}}, {{.PositionsSQL}} to <role>;
 --
+-- To run "walrelay inbox", it also needs SELECT on {{.DeadLettersSQL}}.
+--
 -- An existing table is not altered. It needs a unique key on (event_id) or (consumer, event_id).
 -- The columns consumer, topic and processed_at are filled in if it has them.
 
