@@ -17,6 +17,7 @@ import (
 	"walrelay/cmd/walrelay/internal/deadletters"
 	"walrelay/cmd/walrelay/internal/demo"
 	"walrelay/cmd/walrelay/internal/doctor"
+	"walrelay/cmd/walrelay/internal/failedevents"
 	"walrelay/cmd/walrelay/internal/healthcheck"
 	"walrelay/cmd/walrelay/internal/ignored"
 	"walrelay/cmd/walrelay/internal/importer"
@@ -107,7 +108,8 @@ Exit codes:
 
 	release := versioncmd.Resolve(version)
 	addSection(root, "Everyday commands",
-		migrate.Command(), doctor.Command(), run.Command(release), status.Command(release), deadletters.Command(), config.Command())
+		migrate.Command(), doctor.Command(), run.Command(release), status.Command(release), deadletters.Command(), failedevents.Command(),
+		config.Command())
 	addSection(root, "Evaluating and migrating", demo.Command(release), compare.Command(), inspect.Command(), importer.Command())
 	addSection(root, "Maintenance and recovery", audit.Command(), replay.Command(), pause.Command(), pause.ResumeCommand(), slots.Command(), reshard.Command(),
 		accept.Command(), ignored.ReleaseCommand())

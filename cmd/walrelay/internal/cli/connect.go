@@ -20,9 +20,8 @@ import (
 	"walrelay/sink/seeds"
 )
 
-// ConnectReadOnly connects to DATABASE_URL. The other settings may still be incomplete, so they are
-// not validated.
-func ConnectReadOnly(ctx context.Context) (*pgx.Conn, error) {
+// Connect connects to DATABASE_URL. The other settings may still be incomplete, so they are not validated.
+func Connect(ctx context.Context) (*pgx.Conn, error) {
 	connectionEnv := slices.DeleteFunc(os.Environ(), func(s string) bool { return !strings.HasPrefix(s, "DATABASE_") && !strings.HasPrefix(s, "PG") })
 	cfg, _, err := config.Load(connectionEnv, "KAFKA_BROKERS")
 	if err != nil {
@@ -34,7 +33,12 @@ func ConnectReadOnly(ctx context.Context) (*pgx.Conn, error) {
 		return nil, err
 	}
 
-	conn, err := postgres.Connect(ctx, database, 0)
+	return postgres.Connect(ctx, database, 0)
+}
+
+// ConnectReadOnly is like Connect, for a command that must not write.
+func ConnectReadOnly(ctx context.Context) (*pgx.Conn, error) {
+	conn, err := Connect(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -27,13 +27,16 @@ Claims, dead letters and grants are preserved. "walrelay migrate up --functions"
   inbox_positions(…)                                    lets the Go consumer rewind after a restore
 
 An existing table is used unchanged. It needs a unique key on (consumer, event_id) or (event_id).
+If the column that names the consumer has another name, rename it. Never narrow the table's key.
 
 With a key on event_id alone, only one consumer can use the table. The prune functions need a column
 processed_at. If your own job deletes old ids, also delete them from <table>_origin. On an existing
 table, a claim in autocommit mode raises no error, so take care to call it in the event's transaction.
 
 inbox_set_aside takes (consumer, event_id, topic, key, payload, headers, reason). The prune functions
-delete up to 10,000 claims, or as many as their last argument "most" says, and return the number.`,
+delete up to 10,000 claims, or as many as their last argument "most" says, and return the number.
+
+"walrelay inbox" lists, shows and discards the dead letters.`,
 		Example: `  walrelay migrate inbox | psql "$DATABASE_URL" -v ON_ERROR_STOP=1
   walrelay migrate inbox --table billing.handled_events | psql "$DATABASE_URL"`,
 		Args: cli.NoArgs,
