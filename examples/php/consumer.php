@@ -1,6 +1,22 @@
-<?php // Creates one invoice per order, even if Kafka redelivers the event. Needs the PECL extension rdkafka.
+<?php // Creates one invoice per order, even if Kafka redelivers the event. Needs the extensions rdkafka and pcntl.
 const NAME = 'billing-php';
+define('TOPICS', explode(',', getenv('TOPIC')));
 const TRIES = 5;
+const RETRY_SECONDS = 10;
+const PRUNE_SECONDS = 3600;
+const KEEP_IDS = '30 days'; // longer than the topics' retention
+
+class Event
+{
+    public function __construct(public string $id, public string $topic, public ?string $key, public ?string $payload, public array $headers) {}
+}
+
+function query(PDO $db, string $sql, mixed ...$values): PDOStatement
+{
+    $statement = $db->prepare($sql);
+    $statement->execute($values);
+    return $statement;
+}
 
 // Keys and headers may be null or binary. PostgreSQL text must be UTF-8 without NUL.
 function text(?string $raw): ?string
@@ -8,45 +24,82 @@ function text(?string $raw): ?string
     return $raw === null ? null : str_replace("\0", "\u{fffd}", json_decode(json_encode($raw, JSON_INVALID_UTF8_SUBSTITUTE)));
 }
 
-function invoice(PDO $db, ?string $key, ?string $payload): void
+function invoice(PDO $db, Event $event): void
 {
-    if ($payload !== null) { // a tombstone needs no invoice
-        $order = json_decode($payload, true, flags: JSON_THROW_ON_ERROR);
-        $db->prepare('insert into invoices values (?, ?)')->execute([$order['id'] ?? $key, $order['total']]);
+    if (($event->headers['event_type'] ?? $event->headers['ce_type'] ?? 'OrderCreated') !== 'OrderCreated') {
+        return; // skip other types; without a type header, the topic implies the type
+    }
+    if ($event->payload !== null) { // a tombstone needs no invoice
+        $order = json_decode($event->payload, true, flags: JSON_THROW_ON_ERROR);
+        query($db, 'insert into invoices values (?, ?)', $order['id'] ?? $event->key, $order['total']);
     }
 }
 
-function process(PDO $db, RdKafka\Message $event): void
+// Stores a failed event, which blocks its key. If that fails too, the process exits, and Kafka redelivers the event.
+function setAside(PDO $db, Event $event, string $reason): void
 {
-    // The extension exposes only the last value of a repeated header. walrelay never repeats the id.
-    $headers = array_map('text', $event->headers ?? []);
-    if (($headers['event_type'] ?? $headers['ce_type'] ?? 'OrderCreated') !== 'OrderCreated') {
-        return; // skip other types; without a type header, the topic implies the type
-    }
-    $id = $headers['event_id'] ?? $headers['ce_id'] ?? $headers['id'] ?? '';
-    $key = text($event->key);
-    for ($attempt = 1; $attempt <= TRIES; $attempt++) {
+    echo "event $event->id is set aside: $reason\n";
+    query($db, "select inbox_set_aside(?, ?, ?, ?, decode(?, 'hex'), ?, ?)", NAME, $event->id, $event->topic, $event->key,
+        $event->payload === null ? null : bin2hex($event->payload), json_encode((object) $event->headers), $reason);
+}
+
+function process(PDO $db, Event $event, int $tries): void
+{
+    for ($attempt = 1; ; $attempt++) {
         try {
             $db->beginTransaction(); // the claim and the effect commit together
-            $claim = $db->prepare('select inbox_claim(?, ?, ?, ?, ?)');
-            $claim->execute([NAME, $id, $event->topic_name, $key, $headers['outbox_source'] ?? null]);
-            if ($claim->fetchColumn()) {
-                invoice($db, $key, $event->payload);
+            $source = $event->headers['outbox_source'] ?? null;
+            if (query($db, 'select inbox_claim(?, ?, ?, ?, ?)', NAME, $event->id, $event->topic, $event->key, $source)->fetchColumn()) {
+                invoice($db, $event);
             }
             $db->commit();
             return;
         } catch (Throwable $error) {
             if ($db->inTransaction()) {
-                $db->rollBack(); // throws if the connection is lost; after a restart, Kafka redelivers this event
+                $db->rollBack();
             }
-            echo "event $id, attempt $attempt: {$error->getMessage()}\n";
+            $blocked = $error->getCode() === 'WR001'; // an earlier event of its key has failed
+            if ($blocked || $attempt === $tries) {
+                setAside($db, $event, text($error->getMessage()));
+                return;
+            }
             usleep(100_000 * $attempt);
         }
     }
-    // Dead-letter the event. Later events with its key then fail their claims and follow it.
-    $db->prepare("select inbox_set_aside(?, ?, ?, ?, decode(?, 'hex'), ?, ?)")->execute([
-        NAME, $id !== '' ? $id : "$event->topic_name/$event->partition/$event->offset", $event->topic_name, $key,
-        $event->payload === null ? null : bin2hex($event->payload), json_encode((object) $headers), text($error->getMessage())]);
+}
+
+function receive(PDO $db, RdKafka\Message $record): void
+{
+    // The extension exposes only the last value of a repeated header. walrelay never repeats the id.
+    $headers = array_map('text', $record->headers ?? []);
+    $event = new Event($headers['event_id'] ?? $headers['ce_id'] ?? $headers['id'] ?? '', $record->topic_name, text($record->key), $record->payload, $headers);
+    if ($event->id !== '') {
+        process($db, $event, TRIES);
+    } else {
+        $event->id = "$record->topic_name/$record->partition/$record->offset";
+        setAside($db, $event, 'the record has no event id');
+    }
+}
+
+// Retries the next failed event after a row. Returns its row, or 0 at the end.
+function retryNext(PDO $db, int $after): int
+{
+    $row = query($db, "select *, event_id ~ ('^' || topic || '/[0-9]+/[0-9]+$') as lacks_id from inbox_next(?, ?)", NAME, $after)->fetchObject();
+    if (!$row) {
+        return 0;
+    }
+    // Another topic may have another handler. Without an id, the event may be a duplicate.
+    if (in_array($row->topic, TOPICS, true) && !$row->lacks_id) {
+        $payload = $row->payload === null ? null : stream_get_contents($row->payload);
+        process($db, new Event($row->event_id, $row->topic, $row->key, $payload, json_decode($row->headers ?? '{}', true)), 1);
+    }
+    return $row->id;
+}
+
+$stopping = false; // the running event is finished first
+pcntl_async_signals(true);
+foreach ([SIGTERM, SIGINT] as $signal) {
+    pcntl_signal($signal, function () use (&$stopping) { $stopping = true; });
 }
 
 $settings = new RdKafka\Conf();
@@ -55,18 +108,33 @@ foreach (['bootstrap.servers' => getenv('KAFKA_BROKERS'), 'group.id' => NAME, 'e
     $settings->set($name, $value);
 }
 $consumer = new RdKafka\KafkaConsumer($settings);
-$consumer->subscribe(explode(',', getenv('TOPIC')));
+$consumer->subscribe(TOPICS);
 $db = new PDO(getenv('PDO_DSN'), options: [PDO::ATTR_ERRMODE => PDO::ERRMODE_EXCEPTION]);
-while (true) {
-    $event = $consumer->consume(1000);
-    if ($event === null || $event->err === RD_KAFKA_RESP_ERR__TIMED_OUT) {
+$retriedRow = 0;
+$retryAt = $pruneAt = time();
+while (!$stopping) {
+    if (time() >= $pruneAt && query($db, 'select inbox_prune_consumer(?, ?)', NAME, KEEP_IDS)->fetchColumn() === 0) {
+        $pruneAt = time() + PRUNE_SECONDS;
+    }
+
+    // Two retries for each record: new events keep flowing, and a busy key still catches up.
+    for ($i = 0; $i < 2 && time() >= $retryAt && !$stopping; $i++) {
+        $retriedRow = retryNext($db, $retriedRow);
+        if ($retriedRow === 0) {
+            $retryAt = time() + RETRY_SECONDS;
+        }
+    }
+
+    $record = $consumer->consume($retriedRow === 0 ? 1000 : 0);
+    if ($record === null || $record->err === RD_KAFKA_RESP_ERR__TIMED_OUT || $stopping) {
         continue;
-    } elseif ($event->err === RD_KAFKA_RESP_ERR_NO_ERROR) {
-        process($db, $event);
-        $consumer->commitAsync($event); // after the transaction; a failed commit only causes redelivery
-    } elseif ($event->err === RD_KAFKA_RESP_ERR__FATAL) {
-        throw new RuntimeException($event->errstr());
+    } elseif ($record->err === RD_KAFKA_RESP_ERR_NO_ERROR) {
+        receive($db, $record);
+        $consumer->commitAsync($record); // after the transaction; a failed commit only causes redelivery
+    } elseif ($record->err === RD_KAFKA_RESP_ERR__FATAL) {
+        throw new RuntimeException($record->errstr());
     } else { // for example, the topic does not exist yet
-        echo $event->errstr(), "\n";
+        echo $record->errstr(), "\n";
     }
 }
+$consumer->close(); // waits for the commits

@@ -26,6 +26,7 @@ type language struct {
 	client         string   // that client's name
 	optional       bool     // a missing runtime does not fail CI
 	lastHeaderOnly bool     // the client exposes only the last value of a repeated header
+	terminated     int      // the consumer's exit code after SIGTERM
 }
 
 var languages = []language{
@@ -35,7 +36,7 @@ var languages = []language{
 	{name: "typescript", drivers: "pg, kafkajs", runtime: "node", installed: "node_modules/complete",
 		install: []string{"sh", "-c", "npm install --silent && touch node_modules/complete"},
 		service: []string{"node", "--import", "tsx", "service.ts"}, consumer: []string{"node", "--import", "tsx", "consumer.ts"}},
-	{name: "java", drivers: "JDBC, kafka-clients", runtime: "mvn", installed: "lib/complete",
+	{name: "java", drivers: "JDBC, kafka-clients", runtime: "mvn", installed: "lib/complete", terminated: 143,
 		install: []string{"sh", "-c", "mvn -q -B dependency:copy-dependencies -DoutputDirectory=lib && touch lib/complete"},
 		service: []string{"java", "-cp", "lib/*", "Service.java"}, consumer: []string{"java", "-cp", "lib/*", "Consumer.java"}},
 	{name: "php", drivers: "PDO, rdkafka", runtime: "php", service: []string{"php", "service.php"}, consumer: []string{"php", "consumer.php"},

@@ -163,6 +163,7 @@ func runExample(t *testing.T, l language, folder string) {
 		l.name, l.drivers, orders+5, env.DB.Text(t, invoices), killed, copies)
 	consumer.Kill(t)
 	t.Run("unusual records", func(t *testing.T) { testUnusualRecords(t, l, folder) })
+	t.Run("incident", func(t *testing.T) { testIncident(t, l, folder) })
 }
 
 // removeMembers empties a consumer group without waiting for the session timeout.
