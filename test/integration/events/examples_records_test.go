@@ -86,4 +86,14 @@ func testUnusualRecords(t *testing.T, l language, folder string) {
 	if got := env.DB.Text(t, `SELECT array_agg(encode(payload, 'hex') ORDER BY id) FROM inbox_dead_letter`); got != "{00ff,NULL}" {
 		t.Errorf("dead-lettered payloads: %s, want those of the binary and the empty record", got)
 	}
+
+	// Without its connection, a consumer must exit rather than skip events. Only the Go consumer reconnects.
+	if l.name != "go" {
+		env.DB.Exec(t, `SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity
+			WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()`)
+		check(client.ProduceSync(t.Context(), record("after-outage", "event_id=14")).FirstErr())
+		if consumer.Code(t) == 0 {
+			t.Error("exit code 0 after the loss of the connection")
+		}
+	}
 }
