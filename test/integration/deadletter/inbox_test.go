@@ -269,6 +269,14 @@ func TestInboxDiscardOfAnIDThatDoesNotFitTheTable(t *testing.T) {
 	equal(t, db.Text(t, `SELECT string_agg(event_id::text, ' ' ORDER BY event_id) FROM inbox`), "1 3")
 }
 
+func TestInboxDiscardReportsAFailingTrigger(t *testing.T) {
+	t.Parallel()
+	db := withFailedEvents(t)
+	db.Exec(t, `CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN INSERT INTO public.missing VALUES (1); RETURN NEW; END$$;
+		CREATE TRIGGER note BEFORE INSERT ON inbox FOR EACH ROW EXECUTE FUNCTION note()`)
+	fixture.Contains(t, db.inbox(t, 1, "discard", "--event-id=n1", "--yes"), `relation "public.missing" does not exist`)
+}
+
 func TestInboxCommandsFindAnotherTable(t *testing.T) {
 	t.Parallel()
 	db := consumerDB{Database: harness.Postgres(t).Database(t)}

@@ -71,7 +71,7 @@ type totals struct {
 
 // firstEvents returns the first event of each key that has a matching event and at least minEvents in all, oldest first.
 func (s store) firstEvents(ctx context.Context, f filter, minEvents int) (events []*event, sum totals, err error) {
-	// The statistics are often from before the incident. OFFSET keeps the planner from reading the whole table again.
+	// OFFSET keeps the planner from reading the whole table again for the join.
 	sql := fmt.Sprintf(`
 		select l.*, events - 1, all_keys, all_events, all_matching, all_oldest
 		from (
@@ -140,6 +140,8 @@ func (s store) record(ctx context.Context, row int64) (headers *string, payload 
 // explain adds the fix to an error about a missing table or function.
 func (s store) explain(ctx context.Context, err error) error {
 	switch {
+	case postgres.IsUnresolvedInFunction(err): // in a trigger, for example
+		return err
 	case postgres.HasCode(err, pgerrcode.UndefinedTable, pgerrcode.InvalidSchemaName):
 		return s.missingInboxError(ctx)
 	case postgres.HasCode(err, pgerrcode.UndefinedFunction):
