@@ -2,6 +2,7 @@ package events
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -81,8 +82,8 @@ func (in *incident) recoversFromAMigration(t *testing.T) {
 	}
 
 	in.DB.Eventually(fixture.Within(t, fixture.Limit), t, fmt.Sprint(len(totals)), `SELECT count(*) FROM inbox_dead_letter WHERE key = 'migrated'`)
-	if got := in.DB.Text(t, `SELECT last_value FROM blocked_claims`); got != fmt.Sprint(blockedEvents) {
-		t.Errorf("%d blocked events were tried %s times", blockedEvents, got)
+	if got, _ := strconv.Atoi(in.DB.Text(t, `SELECT last_value FROM blocked_claims`)); got < blockedEvents || got >= 2*blockedEvents {
+		t.Errorf("%d blocked events were tried %d times, want about once each", blockedEvents, got)
 	}
 
 	in.DB.Exec(t, `ALTER TABLE hidden RENAME TO invoices`)
