@@ -29,7 +29,7 @@ func TestCommitAfterARewindStopsAtThePosition(t *testing.T) {
 func TestPeriodicCommitKeepsTheLeaderEpoch(t *testing.T) {
 	id := partitionID{"orders", 0}
 	p := &position{id: id, next: 20, leaderEpoch: 3}
-	d := newDispatcher(nil, nil, nil, nil)
+	d := newDispatcher(eventHandlers{}, nil, nil)
 	d.partitions[id] = &partition{position: p}
 
 	updates, _ := d.compare(nil, []*position{p}, storedPositions{Database: "shop"}, rewindPolicy{})
@@ -46,7 +46,7 @@ func TestPeriodicCommitKeepsTheLeaderEpoch(t *testing.T) {
 func TestPeriodicCommitOmitsRevokedPartitions(t *testing.T) {
 	kept := partitionID{"orders", 0}
 	revoked := partitionID{"orders", 1}
-	d := newDispatcher(nil, nil, nil, nil)
+	d := newDispatcher(eventHandlers{}, nil, nil)
 	d.partitions[kept] = &partition{position: &position{id: kept, stored: true, receipt: receipt{Stored: 10}}}
 	d.partitions[revoked] = &partition{position: &position{id: revoked, revoked: true}}
 

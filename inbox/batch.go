@@ -72,7 +72,7 @@ func (s *session[Tx]) batches() handleBatchFunc {
 // handleBatch handles all of events in one transaction, or returns errBatchFailed or errServerChanged. A failure counts
 // as no try, because the event that caused it is unknown. That includes an invalid id, which session.handle deals with.
 func (s *session[Tx]) handleBatch(ctx context.Context, p *partition, events []*queuedEvent) error {
-	claimed, took, err := s.on(p.server).attemptBatch(ctx, events)
+	fresh, took, err := s.on(p.server).attemptBatch(ctx, events)
 	switch {
 	case errors.Is(err, errServerChanged):
 		return err
@@ -88,7 +88,9 @@ func (s *session[Tx]) handleBatch(ctx context.Context, p *partition, events []*q
 	}
 
 	p.pace.committed(len(events), took, s.batchTimeout, s.batchSize)
-	if claimed > 0 {
+	s.metrics.committed(fresh...)
+	s.metrics.duplicates.Add(float64(len(events) - len(fresh)))
+	if len(fresh) > 0 {
 		s.endFailureRun(p)
 	}
 	return nil
@@ -120,24 +122,24 @@ func (s *session[Tx]) logFailedBatch(events []*queuedEvent, err error) {
 	log.Warn("batch failed; its events will be handled one at a time", "error", err)
 }
 
-// attemptBatch returns the number of new events, and the time that they took without the wait for a connection and the commit.
-func (s *session[Tx]) attemptBatch(ctx context.Context, events []*queuedEvent) (claimed int, took time.Duration, err error) {
+// attemptBatch returns the new events, and the time that they took without the wait for a connection and the commit.
+func (s *session[Tx]) attemptBatch(ctx context.Context, events []*queuedEvent) (fresh []Event, took time.Duration, err error) {
 	release, err := s.handlerLock.acquire(ctx)
 	if err != nil {
-		return 0, 0, err
+		return nil, 0, err
 	}
 	defer release()
 
 	err = s.inbox.begin(ctx, func(tx Tx) (err error) {
 		began := time.Now()
-		claimed, err = s.applyBatch(ctx, tx, events)
+		fresh, err = s.applyBatch(ctx, tx, events)
 		took = time.Since(began)
 		if err != nil && took >= s.batchTimeout {
 			return fmt.Errorf("exceeded BatchTimeout of %s: %w", s.batchTimeout, err)
 		}
 		return err
 	})
-	return claimed, took, err
+	return fresh, took, err
 }
 
 // The transaction of a batch has the claims of all its events, so a handler that committed it would lose the later ones.
@@ -150,7 +152,7 @@ const (
 )
 
 // applyBatch claims events, and passes the new ones to the handler within the batch's time limit.
-func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEvent) (claimed int, err error) {
+func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEvent) ([]Event, error) {
 	limit, cancel := context.WithTimeout(ctx, s.batchTimeout)
 	defer cancel()
 
@@ -163,22 +165,22 @@ func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEve
 
 	fresh, err := s.inbox.claimBatch(work, tx, events)
 	if err != nil || len(fresh) == 0 {
-		return 0, err
+		return nil, err
 	}
 	if len(fresh) == 1 {
-		return 1, s.callHandlers(work, limit, tx, fresh)
+		return fresh, s.callHandlers(work, limit, tx, fresh)
 	}
 
 	if err := s.inbox.exec(work, tx, forbidCommitSQL); err != nil {
-		return 0, fmt.Errorf("protect the claims: %w", err)
+		return nil, fmt.Errorf("protect the claims: %w", err)
 	}
 	if err := s.callHandlers(work, limit, tx, fresh); err != nil {
-		return 0, err
+		return nil, err
 	}
 	if err := s.inbox.exec(ctx, tx, allowCommitSQL); err != nil {
-		return 0, fmt.Errorf("a handler returned no error, but the transaction has ended or aborted: %w", err)
+		return nil, fmt.Errorf("a handler returned no error, but the transaction has ended or aborted: %w", err)
 	}
-	return len(fresh), nil
+	return fresh, nil
 }
 
 // callHandlers starts no further call once limit has expired.

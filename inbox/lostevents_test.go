@@ -70,6 +70,7 @@ func TestRewindSkipsOwnLostEvents(t *testing.T) {
 	env.publish(t, 5, 7)
 	env.awaitIDs(t, "own", "1 2 3 5 7")
 	env.expectLogged(t, skippedAsLost, 3)
+	awaitMetrics(t, env.registry, map[string]float64{"records_skipped_total/lost_transaction": 3})
 }
 
 // A dump does not show when it was taken, so only an id that a later row has proves a loss.

@@ -101,6 +101,17 @@ const (
 	resetMaySkip
 )
 
+// result returns the label of walrelay_inbox_rewinds_total for a verdict other than inSync.
+func (v verdict) result() string {
+	switch v {
+	case rewind, recheck:
+		return rewindDone
+	case unchecked, committedByOther:
+		return rewindUnchecked
+	}
+	return rewindRefused
+}
+
 // rewindPolicy has the fields of Consumer and the options that restrict a rewind.
 type rewindPolicy struct {
 	keep     time.Duration

@@ -65,6 +65,10 @@ func (env *testEnv) start(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Op
 
 // startConsumer runs c, by default for the topics orders and payments.
 func startConsumer[Tx any](t *testing.T, c inbox.Consumer[Tx], opts ...kgo.Opt) (stop func()) {
+	return runConsumer(t, &c, opts...)
+}
+
+func runConsumer[Tx any](t *testing.T, c *inbox.Consumer[Tx], opts ...kgo.Opt) (stop func()) {
 	c.Log = cmp.Or(c.Log, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	defaults := []kgo.Opt{kgo.ConsumeTopics("orders", "payments"), kgo.HeartbeatInterval(100 * time.Millisecond)}
 	ctx, cancel := context.WithCancel(t.Context())

@@ -61,9 +61,9 @@ func TestWhichConsumersMayRetry(t *testing.T) {
 	}
 
 	in.consumerLimit.consumers.Store(2)
-	early := newSession(&Consumer[*sql.Tx]{Inbox: in})
+	early, _ := newSession(&Consumer[*sql.Tx]{Inbox: in})
 	poolSize = 10
-	late := newSession(&Consumer[*sql.Tx]{Inbox: in})
+	late, _ := newSession(&Consumer[*sql.Tx]{Inbox: in})
 	if allowed(early) || !allowed(late) {
 		t.Errorf("retries are allowed: %t with a pool of 2, %t with one of 10", allowed(early), allowed(late))
 	}

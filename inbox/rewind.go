@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -34,6 +35,7 @@ type rewinder[Tx any] struct {
 	client *groupClient
 	queues *dispatcher
 	policy rewindPolicy
+	health *health
 	log    *slog.Logger
 
 	lastWarning string
@@ -74,17 +76,14 @@ func (r *rewinder[Tx]) run(ctx context.Context) error {
 
 func (r *rewinder[Tx]) sync(ctx context.Context) error {
 	// What is read below can be outdated for a partition that is assigned later.
-	positions := r.queues.positions()
-	if len(positions) == 0 {
-		return nil
-	}
-	positions, lookupErr := r.lookUpTopics(ctx, positions)
+	positions, lookupErr := r.lookUpTopics(ctx, r.queues.positions())
 
 	var db storedPositions
 	err := r.withConnection(ctx, func(ctx context.Context) (err error) {
 		db, err = r.inbox.readPositions(ctx, r.client.group)
 		return err
 	})
+	r.health.setDatabase(err)
 	if isRefusal(err) {
 		r.queues.lapse(positions, db.server)
 	}
@@ -141,11 +140,7 @@ func (r *rewinder[Tx]) lookUpTopics(ctx context.Context, positions []*position) 
 		return positions, nil
 	}
 
-	request := kmsg.NewPtrMetadataRequest()
-	for topic := range byTopic {
-		request.Topics = append(request.Topics, kmsg.MetadataRequestTopic{Topic: &topic})
-	}
-	response, err := request.RequestWith(ctx, r.client)
+	response, err := requestMetadata(ctx, r.client.Client, slices.Collect(maps.Keys(byTopic)))
 	if err != nil {
 		return slices.DeleteFunc(positions, unknown), fmt.Errorf("look up the topics' ids: %w", err)
 	}
@@ -192,6 +187,10 @@ func (r *rewinder[Tx]) warn(err error) {
 
 // report logs one line for all partitions with the same verdict.
 func (r *rewinder[Tx]) report(findings map[verdict][]string) {
+	for v, partitions := range findings {
+		r.queues.metrics.rewinds.WithLabelValues(v.result()).Add(float64(len(partitions)))
+	}
+
 	const remedy = "if the database has lost events, stop the consumers and reset the group's offsets to a time before the first of them"
 	if partitions := findings[rewind]; partitions != nil {
 		r.log.Warn("the database is behind the consumer's offsets, as after a restore or failover; rewinding to its positions", "partitions", partitions)

@@ -34,6 +34,7 @@ func TestRewindAfterRestore(t *testing.T) {
 		env.awaitEffects(t, "false")
 		env.expectLogged(t, rewinding, 1)
 		env.expectLogged(t, "level=", 1)
+		awaitMetrics(t, env.registry, map[string]float64{"rewinds_total/rewound": 2})
 	})
 }
 
@@ -259,6 +260,7 @@ func TestRewindIsRefused(t *testing.T) {
 
 			env.db.Exec(t, backup+";"+test.change)
 			env.run(t, test.consumer, test.opts...)
+			awaitMetrics(t, env.registry, map[string]float64{"rewinds_total/refused": 2, "rewinds_total/rewound": 0})
 			env.consume(t)
 			env.awaitEffects(t, "n BETWEEN 20 AND 39")
 			env.expectLogged(t, "level=ERROR", 1)
@@ -301,7 +303,7 @@ func TestRewindWithTheReleasedFunctions(t *testing.T) {
 		backup, _ := env.lose20(t)
 		env.db.Exec(t, backup)
 		env.awaitEffects(t, "false")
-		env.expectLogged(t, "level=", 1)
+		env.expectLogged(t, rewinding, 1)
 	})
 }
 

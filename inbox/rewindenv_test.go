@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -46,6 +47,7 @@ type rewindEnv struct {
 	produced  int
 	log       *slog.Logger
 	output    *logOutput
+	registry  *prometheus.Registry
 }
 
 func (env *rewindEnv) Begin(ctx context.Context) (pgx.Tx, error) {
@@ -56,7 +58,7 @@ func (env *rewindEnv) Begin(ctx context.Context) (pgx.Tx, error) {
 }
 
 func newRewindEnv(t *testing.T, db *harness.Database, batchSize int) *rewindEnv {
-	env := &rewindEnv{kafka: harness.Kafka(t), consumer: "billing", batchSize: batchSize}
+	env := &rewindEnv{kafka: harness.Kafka(t), consumer: "billing", batchSize: batchSize, registry: prometheus.NewRegistry()}
 	env.topic = env.kafka.Topic(t, 2)
 	env.connectToKafka(t)
 	env.log, env.output = captureLog()
@@ -127,6 +129,7 @@ func (env *rewindEnv) run(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Op
 	c.Inbox = in
 	c.BatchSize = env.batchSize
 	c.Log = env.log
+	c.Registry = env.registry
 	if c.Handle == nil {
 		c.Handle = recordEffect
 	}
@@ -140,7 +143,7 @@ func (env *rewindEnv) run(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Op
 func (env *rewindEnv) add(t *testing.T, n int) {
 	var records []*kgo.Record
 	for range n {
-		r := withHeaders(env.topic, fmt.Sprint(env.produced%rewindKeys), "event_id", fmt.Sprint(env.produced))
+		r := withHeaders(env.topic, fmt.Sprint(env.produced%rewindKeys), "event_id", fmt.Sprint(env.produced), "event_type", "Changed")
 		r.Partition = int32(env.produced % 2)
 		records = append(records, r)
 		env.produced++

@@ -49,6 +49,15 @@ func (s *subscription) includes(topic string) bool {
 	return slices.ContainsFunc(s.patterns, matches) && !slices.ContainsFunc(s.exclusions, matches)
 }
 
+// current returns the named topics, or those that are known to match the patterns.
+func (s *subscription) current() []string {
+	topics := s.client.GetConsumeTopics()
+	if len(s.patterns) == 0 {
+		return topics
+	}
+	return slices.DeleteFunc(topics, func(topic string) bool { return !s.includes(topic) })
+}
+
 // subscriptions are those of the running Consumers of an Inbox.
 type subscriptions struct {
 	mu       sync.Mutex

@@ -105,5 +105,9 @@ func sessionWithoutDatabase(t *testing.T, handle func(context.Context, struct{},
 	in.exec = func(context.Context, struct{}, string) error { return nil }
 
 	var log strings.Builder
-	return newSession(&Consumer[struct{}]{Inbox: in, Handle: handle, Log: slog.New(slog.NewTextHandler(&log, nil))}), &log
+	s, err := newSession(&Consumer[struct{}]{Inbox: in, Handle: handle, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s, &log
 }

@@ -48,7 +48,7 @@ const everyFunction = `begin;
 	select public.outbox_append('Order', 1, 'Created', '{}', '{}', 'k', 't'), public.outbox_emit('Order', 1, 'Created', '{}', '{}', 'k', 't'),
 		public.outbox_append('Order', '1', 'Created', '{}'::bytea), public.outbox_emit('Order', '1', 'Created', '{}'::bytea);
 	select public.outbox_append_many('[{"aggregate_type": "a", "aggregate_id": "1", "event_type": "e"}]'::json);
-	select public.inbox_set_aside('c', '1', 'a', 'k', null, '{}', 'bug'), public.inbox_next('c');
+	select public.inbox_set_aside('c', '1', 'a', 'k', null, '{}', 'bug'), public.inbox_next('c'), public.inbox_backlog('c');
 	select public.inbox_claim('c', '1', 'a', 'k'), public.inbox_claim('c', '1', 'b', 'k', 's'), public.inbox_claim('c', '1', 'b', 'k', 's');
 	select public.inbox_positions('c', 'g', '[{"topic": "a", "topic_id": "1", "partition": 0, "offset": 1}]') from generate_series(1, 2);
 	select public.inbox_lost_events('shop/public.outbox', '{1}', '{2026-01-01}', 1);

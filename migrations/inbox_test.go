@@ -365,7 +365,7 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 	db := database(t)
 	owner, _ := withFunctions(t, db, defaults(t))
 	for page, want := range map[string]string{
-		"consumers": "inbox_claim 4, inbox_lost_events 1, inbox_next 1, inbox_positions 1, inbox_prune_consumer 1, inbox_set_aside 1",
+		"consumers": "inbox_backlog 1, inbox_claim 4, inbox_lost_events 1, inbox_next 1, inbox_positions 1, inbox_prune_consumer 1, inbox_set_aside 1",
 		"producers": "outbox_append 8, outbox_append_many 3",
 	} {
 		doc, err := os.ReadFile("../docs/events/" + page + ".md")

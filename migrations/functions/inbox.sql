@@ -8,7 +8,7 @@
 --
 --   grant execute on function {{.ClaimSQL}}(text, text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text, text),
 --     {{.ClaimSQL}}(text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text),
---     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}}, {{.PositionsSQL}}, {{.LostEventsSQL}} to <role>;
+--     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}}, {{.PositionsSQL}}, {{.LostEventsSQL}}, {{.BacklogSQL}} to <role>;
 --
 -- An existing table is not altered. It needs a unique key on (event_id) or (consumer, event_id).
 -- The columns consumer, topic and processed_at are filled in if it has them.
@@ -24,6 +24,7 @@ declare
   position_table constant pg_catalog.text := {{.PositionTableLiteral}};
   positions constant pg_catalog.text := {{.PositionsLiteral}};
   lost_events constant pg_catalog.text := {{.LostEventsLiteral}};
+  backlog constant pg_catalog.text := {{.BacklogLiteral}};
   claim constant pg_catalog.text := {{.ClaimLiteral}};
   set_aside constant pg_catalog.text := {{.SetAsideLiteral}};
   next constant pg_catalog.text := {{.NextLiteral}};
@@ -239,7 +240,8 @@ $body$, {{.ClaimText}} || ' was called outside of a transaction: the event would
   functions := array[same_origin || '(text, text, text, text)', original_id || '(text, text, jsonb)', is_claimed || '(text, text, text, text)',
     claim || '(text, text, text, text)', claim || '(text, uuid, text, text)', claim || '(text, text, text, text, text)',
     claim || '(text, uuid, text, text, text)', set_aside || '(text, text, text, text, bytea, jsonb, text)', next || '(text, bigint)',
-    first_of_key || '(text, text, text)', positions || '(text, text, jsonb)', lost_events || '(text, text[], text[], bigint)'];
+    first_of_key || '(text, text, text)', positions || '(text, text, jsonb)', lost_events || '(text, text[], text[], bigint)',
+    backlog || '(text)'];
   if 'processed_at' = any (columns) then
     functions := functions || array[prune || '(interval, integer)', prune_consumer || '(text, interval, integer)'];
   end if;
@@ -414,6 +416,11 @@ begin
 end
 $body$, dead_letters, format(key_hash, 'e.key', 'e.topic', 'e.consumer'), format(key_hash, 'l.key', 'l.topic', 'l.consumer')));
 
+  execute format('create or replace function %s(consumer text, out events bigint, out oldest_seconds double precision)
+    language sql stable %s as %L', backlog, definer, format($body$
+  select pg_catalog.count(*), coalesce(extract(epoch from pg_catalog.now() - pg_catalog.min(l.set_aside_at))::float8, 0) from %s l where l.consumer = $1;
+$body$, dead_letters));
+
   -- Stores the given positions, and returns all of the group. The id is created here, so that a copy of the schema gets its own.
   -- A restore adds the primary key after it has loaded the rows. Until then, the table only seems to lack an id and positions.
   execute format('create or replace function %s(consumer text, consumer_group text, updates jsonb)
@@ -534,6 +541,7 @@ $body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origin
       (claim || '(text, uuid, text, text, text)', claim || '(text, uuid, text, text)'),
       (positions || '(text, text, jsonb)', claim || '(text, text, text, text)'),
       (lost_events || '(text, text[], text[], bigint)', claim || '(text, text, text, text)'),
+      (backlog || '(text)', claim || '(text, text, text, text)'),
       (first_of_key || '(text, text, text)', is_claimed || '(text, text, text, text)'),
       (prune_consumer || '(text, interval, integer)', prune || '(interval, integer)')) v (signature, model)
     where signature = any (added) and model <> all (added)

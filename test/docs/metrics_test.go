@@ -44,6 +44,8 @@ If any query for the metrics fails or times out, the relay logs 'a monitoring qu
 	{"The producer", "walrelay_sink_", `The metrics of transactions exist only with [exactly-once](../concepts/exactly-once.md).`},
 	{"The Kafka client", "walrelay_kafka_", `These come from the library franz-go. Those whose names end in 'buffered_…_total' are gauges. They are
 served without a type, because '_total' normally denotes a counter.`},
+	{"The Go consumer", "walrelay_inbox_", `Your service serves these if you give its consumer a [registry](../events/go.md#monitoring). Every replica reports
+the same dead letters, so aggregate those with 'max'.`},
 }
 
 const causesIntro = `

@@ -1,24 +1,30 @@
 // Consumer creates one invoice per order, even if Kafka redelivers the event.
+// If METRICS_ADDR is set, such as :8081, it serves /metrics and /readyz there.
 package main
 
 import (
 	"context"
 	"encoding/json"
 	"log"
+	"net"
+	"net/http"
 	"os"
 	"os/signal"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
 )
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
 	if err := run(ctx); err != nil {
@@ -38,9 +44,29 @@ func run(ctx context.Context) error {
 		return err
 	}
 
-	billing := inbox.Consumer[pgx.Tx]{Inbox: events, Handle: invoice}
+	billing := inbox.Consumer[pgx.Tx]{Inbox: events, Handle: invoice, Keep: 30 * 24 * time.Hour, Registry: prometheus.DefaultRegisterer}
+	if addr := os.Getenv("METRICS_ADDR"); addr != "" {
+		listener, err := net.Listen("tcp", addr)
+		if err != nil {
+			return err
+		}
+		defer listener.Close()
+		go http.Serve(listener, monitoring(billing.Ready))
+	}
+
 	return billing.Run(ctx, kgo.SeedBrokers(strings.Split(os.Getenv("KAFKA_BROKERS"), ",")...),
 		kgo.ConsumeTopics(strings.Split(os.Getenv("TOPIC"), ",")...), kgo.SessionTimeout(6*time.Second))
+}
+
+func monitoring(ready func() error) http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("/metrics", promhttp.Handler())
+	mux.HandleFunc("/readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if err := ready(); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		}
+	})
+	return mux
 }
 
 func invoice(ctx context.Context, tx pgx.Tx, e inbox.Event) error {

@@ -22,6 +22,7 @@ Claims, dead letters and grants are preserved. "walrelay migrate up --functions"
   inbox_claim(consumer, event_id, topic, key, source)   true if new; call it in the effect's transaction
   inbox_set_aside(…)                                    dead-letters an event and blocks its key
   inbox_next(consumer, after)                           returns the next dead letter to retry
+  inbox_backlog(consumer)                               counts the dead letters, and gives the oldest's age
   inbox_prune_consumer(consumer, older_than)            deletes one consumer's old claims
   inbox_prune(older_than)                               deletes the old claims of all consumers
   inbox_positions(…), inbox_lost_events(…)              let the Go consumer rewind after a restore
