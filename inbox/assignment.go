@@ -29,6 +29,7 @@ func (d *dispatcher) assignLocked(client *kgo.Client, start *position) *partitio
 
 	d.discardLocked(client, p)
 	p.position = start
+	p.position.unread = start.next
 	p.position.waiting = true
 	notify(d.compareDue)
 	return p
@@ -113,6 +114,7 @@ func (d *dispatcher) admitLocked(p *partition, server serverID) {
 
 	p.position.server = server
 	p.position.waiting = false
+	p.position.uncommitted = false
 	d.admitted.Broadcast()
 }
 
@@ -134,7 +136,10 @@ func (d *dispatcher) compare(client *kgo.Client, positions []*position, db store
 			findings[v] = append(findings[v], describeGap(position, has))
 		}
 
+		row, _ := db.find(position)
+		position.handled = max(position.handled, row.Offset)
 		position.adopt(v, has, db)
+		d.reportGapsLocked(position)
 		if position.seeking {
 			d.discardLocked(client, p)
 			d.interruptPoll()
@@ -185,6 +190,7 @@ func (d *dispatcher) lapse(positions []*position, server serverID) {
 		if p := d.ownerLocked(position); p != nil {
 			position.receipt.Lapsed = true
 			position.stored = false
+			d.reportGapsLocked(position)
 			d.admitLocked(p, server)
 		}
 	}
@@ -199,7 +205,7 @@ func (d *dispatcher) seek(ctx context.Context, client *kgo.Client) {
 	}
 
 	// From an offset that Kafka has deleted, kgo would move to the log start without a warning.
-	starts, err := logStarts(ctx, client, positions)
+	starts, err := listOffsets(ctx, client, positions, logStart)
 	if err != nil && ctx.Err() == nil {
 		d.log.Warn("cannot check whether Kafka still has the records for the rewind; if it has deleted some, replay their events from the outbox", "error", err)
 	}
@@ -211,8 +217,8 @@ func (d *dispatcher) seek(ctx context.Context, client *kgo.Client) {
 	for _, position := range slices.DeleteFunc(positions, func(p *position) bool { return d.ownerLocked(p) == nil }) {
 		id := position.id
 		if start := starts[id]; start > position.next {
-			d.log.Warn("cannot rewind fully, because Kafka has deleted the records; if the database lacks their events, replay them from the outbox",
-				"topic", id.topic, "partition", id.number, "position", position.next, "offset", start)
+			d.skipToLocked(position, start, skippedDeleted)
+			d.reportGapsLocked(position)
 			position.next = start
 		}
 

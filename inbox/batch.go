@@ -130,9 +130,12 @@ func (s *session[Tx]) attemptBatch(ctx context.Context, events []*queuedEvent) (
 	}
 	defer release()
 
+	ctx, start, end := gracefully(ctx, s.shutdownTimeout)
+	defer end()
+
 	err = s.inbox.begin(ctx, func(tx Tx) (err error) {
 		began := time.Now()
-		fresh, err = s.applyBatch(ctx, tx, events)
+		fresh, err = s.applyBatch(ctx, tx, events, start)
 		took = time.Since(began)
 		if err != nil && took >= s.batchTimeout {
 			return fmt.Errorf("exceeded BatchTimeout of %s: %w", s.batchTimeout, err)
@@ -151,8 +154,8 @@ const (
 	allowCommitSQL = "CLOSE walrelay_batch"
 )
 
-// applyBatch claims events, and passes the new ones to the handler within the batch's time limit.
-func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEvent) ([]Event, error) {
+// applyBatch claims events, and passes the new ones to the handler within the batch's time limit, unless start fails.
+func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEvent, start func() error) ([]Event, error) {
 	limit, cancel := context.WithTimeout(ctx, s.batchTimeout)
 	defer cancel()
 
@@ -165,6 +168,9 @@ func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEve
 
 	fresh, err := s.inbox.claimBatch(work, tx, events)
 	if err != nil || len(fresh) == 0 {
+		return nil, err
+	}
+	if err := start(); err != nil {
 		return nil, err
 	}
 	if len(fresh) == 1 {

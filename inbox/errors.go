@@ -131,6 +131,9 @@ func isFatal(err error) bool {
 	return errors.Is(err, errNoHandler) || errors.Is(err, errConnClosed)
 }
 
+// isReadOnly reports whether err comes from a connection to a standby, or from one that began while the database was read-only.
+func isReadOnly(err error) bool { return sqlState(err) == pgerrcode.ReadOnlySQLTransaction }
+
 // isInvalidID reports whether a claim failed because the event's id is missing or cannot be stored.
 func isInvalidID(err error) bool {
 	return errors.Is(err, errNoID) || strings.HasPrefix(sqlState(err), classDataException)

@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/textscan"
 	"walrelay/outbox/identity"
 )
 
@@ -16,12 +14,13 @@ import (
 type Event struct {
 	// ID is the event id. If it is not a UUID, it is unique only together with the header
 	// outbox_source, or with Topic if that header is missing.
-	ID            string
+	ID string
+	// Type is the event type. In the Debezium format, ROUTER_HEADERS must put it in a header such as eventType or type.
 	Type          string
 	AggregateType string // native format only
 	AggregateID   string // native format only
 	Key           []byte // the record key, or nil
-	Payload       []byte // the record value; nil is a tombstone
+	Payload       []byte // the record value; nil is a tombstone. See also Data
 	// Headers has the first value of each record header; a null value becomes "". Wrap it in a
 	// propagation.MapCarrier to extract the producer's trace context.
 	Headers map[string]string
@@ -47,8 +46,11 @@ func fromRecord(r *kgo.Record, format identity.Format) Event {
 		AggregateType: headers["aggregate_type"], AggregateID: headers["aggregate_id"],
 		Key: r.Key, Payload: r.Value, Headers: headers, Topic: r.Topic, Partition: r.Partition, Offset: r.Offset,
 	}
-	if format == identity.CloudEvents || format == identity.CloudEventsJSON {
+	switch format {
+	case identity.CloudEvents, identity.CloudEventsJSON:
 		e.Type = string(identity.Attribute(r, "type"))
+	case identity.Debezium:
+		e.Type = debeziumType(headers)
 	}
 
 	return e
@@ -65,19 +67,13 @@ func (e *Event) source() string {
 
 // createdAt returns the time of the event's row in RFC 3339, or "" if the record lacks it.
 func (e *Event) createdAt() string {
-	if e.isStructured() {
-		at, _, _ := textscan.Member(identity.WithoutSchemaID(e.Payload), []string{"time"}, nil)
-		return string(at)
-	}
-	if _, binary := e.Headers[identity.CloudEventsIDHeader]; binary && e.Headers[identity.NativeIDHeader] != e.ID {
+	switch {
+	case e.Headers[identity.CloudEventsIDHeader] == e.ID && e.Headers["ce_time"] != "":
 		return e.Headers["ce_time"]
+	case e.isStructured():
+		return string(field(identity.WithoutSchemaID(e.Payload), "time"))
 	}
 	return e.Headers["created_at"]
-}
-
-// isStructured reports whether the payload is the envelope of a CloudEvent. A native record can have any content type.
-func (e *Event) isStructured() bool {
-	return strings.HasPrefix(e.Headers["content-type"], identity.StructuredContentType) && e.Headers[identity.NativeIDHeader] != e.ID
 }
 
 // location returns topic/partition/offset, or the topic alone for a retried dead letter.

@@ -5,6 +5,8 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // noOffset stands for an offset that is not known yet.
@@ -81,6 +83,16 @@ type position struct {
 	seeking bool // the client has yet to return to next
 	rewound bool // an offset beyond next may be from before a rewind, and must not be committed
 	revoked bool
+
+	unread  int64 // the offset after the last fetched record, or where the fetching must begin
+	handled int64 // the highest position that the database has had, which is above next after a reset backwards
+	gaps    []gap // that have yet to be reported
+
+	// These describe the start of a partition without a committed offset.
+	uncommitted  bool // until the first comparison
+	start        kgo.Offset
+	startByHook  bool
+	startMayPass bool // the first record will show whether the start is past unread
 }
 
 // verdict is the result of comparing a position with the database.
@@ -136,7 +148,7 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 	}
 
 	switch {
-	case has.Offset >= p.next, !ours && !found:
+	case has.Offset >= p.next, !ours && (!found || p.uncommitted):
 		return inSync, has
 	case !ours:
 		return committedByOther, has
@@ -167,6 +179,18 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 	return rewind, has
 }
 
+// seekTo makes the client continue at offset.
+func (p *position) seekTo(offset int64) {
+	p.next = offset
+	p.unread = offset
+	p.handled = offset
+	p.gaps = nil
+	p.leaderEpoch = noEpoch
+	p.storedEpoch = noEpoch
+	p.seeking = true
+	p.rewound = true
+}
+
 // adopt records the result of compare.
 func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 	r := &p.receipt
@@ -177,11 +201,7 @@ func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 			r.Reread.At = has.At
 		}
 
-		p.next = has.Offset
-		p.leaderEpoch = noEpoch
-		p.storedEpoch = noEpoch
-		p.seeking = true
-		p.rewound = true
+		p.seekTo(has.Offset)
 		r.Stored = min(r.Stored, has.Offset)
 	case v != inSync || r.Database != db.Database || r.Owner != db.owner || r.TopicID != p.topicID || p.next == noOffset:
 		*r = receipt{Database: db.Database, Owner: db.owner, TopicID: p.topicID, Stored: noOffset, First: checkpoint{Offset: p.next, At: db.Now}}

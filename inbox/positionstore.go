@@ -31,11 +31,14 @@ type storedPositions struct {
 	Rows     []struct {
 		positionKey
 		checkpoint
+		Pruned bool `json:"pruned"`
 	} `json:"positions"`
 
-	server serverID
-	owner  string // see ownerID
-	byKey  map[positionKey]checkpoint
+	server  serverID
+	owner   string // see ownerID
+	byKey   map[positionKey]checkpoint
+	pruned  map[positionKey]bool // a prune has deleted claims of the consumer since the row was inserted
+	pruning bool                 // the consumer's first prune may be running
 }
 
 func (s storedPositions) find(p *position) (checkpoint, bool) {
@@ -64,7 +67,7 @@ func (in *Inbox[Tx]) readPositions(ctx context.Context, group string) (storedPos
 
 // positions stores updates, and returns all positions of the consumer in group.
 func (in *Inbox[Tx]) positions(ctx context.Context, group string, updates ...positionUpdate) (storedPositions, error) {
-	stored := storedPositions{owner: ownerID(in.consumer, group), byKey: map[positionKey]checkpoint{}}
+	stored := storedPositions{owner: ownerID(in.consumer, group), byKey: map[positionKey]checkpoint{}, pruned: map[positionKey]bool{}}
 	argument, _ := json.Marshal(append([]positionUpdate{}, updates...)) // cannot fail for these types
 
 	var result string
@@ -81,6 +84,7 @@ func (in *Inbox[Tx]) positions(ctx context.Context, group string, updates ...pos
 
 	for _, row := range stored.Rows {
 		stored.byKey[row.positionKey] = row.checkpoint
+		stored.pruned[row.positionKey] = row.Pruned
 	}
 	return stored, nil
 }

@@ -69,6 +69,7 @@ func startConsumer[Tx any](t *testing.T, c inbox.Consumer[Tx], opts ...kgo.Opt) 
 }
 
 func runConsumer[Tx any](t *testing.T, c *inbox.Consumer[Tx], opts ...kgo.Opt) (stop func()) {
+	c.ShutdownTimeout = cmp.Or(c.ShutdownTimeout, -1) // many handlers hang until they are canceled
 	c.Log = cmp.Or(c.Log, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	defaults := []kgo.Opt{kgo.ConsumeTopics("orders", "payments"), kgo.HeartbeatInterval(100 * time.Millisecond)}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -99,7 +100,9 @@ const (
 )
 
 // payment returns a record for the second partition.
-func payment(key, id string) *kgo.Record { return withHeaders("payments", key, "event_id", id) }
+func payment(key, id string) *kgo.Record {
+	return withHeaders("payments", key, "event_id", id, "event_type", "Paid")
+}
 
 func withHeaders(topic, key string, pairs ...string) *kgo.Record {
 	r := &kgo.Record{Topic: topic, Key: []byte(key), Value: []byte(`{"specversion":"1.0","id":"structured","type":"Created"}`)}

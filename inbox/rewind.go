@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -38,6 +39,7 @@ type rewinder[Tx any] struct {
 	health *health
 	log    *slog.Logger
 
+	pruning     atomic.Bool // until the first prune has ended, which can decide where a partition without an offset starts
 	lastWarning string
 }
 
@@ -62,7 +64,7 @@ func (r *rewinder[Tx]) run(ctx context.Context) error {
 			commitDue = true
 		}
 
-		err := r.sync(ctx)
+		err := r.sync(ctx, r.queues.positions())
 		if errors.Is(err, errConnClosed) || ctx.Err() != nil {
 			return err
 		}
@@ -74,10 +76,11 @@ func (r *rewinder[Tx]) run(ctx context.Context) error {
 	}
 }
 
-func (r *rewinder[Tx]) sync(ctx context.Context) error {
-	// What is read below can be outdated for a partition that is assigned later.
-	positions, lookupErr := r.lookUpTopics(ctx, r.queues.positions())
+// sync compares and stores positions. What it reads can be outdated for a partition that is assigned after the call.
+func (r *rewinder[Tx]) sync(ctx context.Context, positions []*position) error {
+	positions, lookupErr := r.lookUpTopics(ctx, positions)
 
+	pruning := r.pruning.Load()
 	var db storedPositions
 	err := r.withConnection(ctx, func(ctx context.Context) (err error) {
 		db, err = r.inbox.readPositions(ctx, r.client.group)
@@ -90,6 +93,10 @@ func (r *rewinder[Tx]) sync(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
+	db.pruning = pruning
+	positions, resumeErr := r.resume(ctx, positions, db)
+	lookupErr = cmp.Or(lookupErr, resumeErr)
 
 	updates, findings := r.queues.compare(r.client.Client, positions, db, r.policy)
 	r.report(findings)
@@ -110,6 +117,18 @@ func (r *rewinder[Tx]) sync(ctx context.Context) error {
 
 	r.queues.markStored(positions, updates)
 	return lookupErr
+}
+
+// storeFinally stores the positions at a shutdown, if the database answers promptly. They replace the offsets if those expire.
+func (r *rewinder[Tx]) storeFinally(ctx context.Context) {
+	advanced := r.queues.positionsWhere(func(p *position) bool { return !p.waiting && p.next != p.receipt.Stored })
+	if advanced == nil || r.inbox.singleConn { // a timeout would close the caller's connection
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeGrace)
+	defer cancel()
+	_ = r.sync(ctx, advanced) // the receipts cover what is not stored
 }
 
 // withConnection runs query within the limit on transactions. Its timeout excludes the wait for slow handlers.
@@ -221,31 +240,37 @@ func (r *rewinder[Tx]) report(findings map[verdict][]string) {
 	}
 }
 
-// logStarts returns the first offset that Kafka still has of each partition for which it answers, and one error of the others.
-func logStarts(ctx context.Context, client *kgo.Client, positions []*position) (map[partitionID]int64, error) {
+// The timestamps with which ListOffsets returns the first offset that Kafka still has, and the one after its last.
+const (
+	logStart = -2
+	logEnd   = -1
+)
+
+// listOffsets returns the logStart or logEnd of each partition for which Kafka answers, and one error of the others.
+func listOffsets(ctx context.Context, client *kgo.Client, positions []*position, timestamp int64) (map[partitionID]int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, logStartTimeout)
 	defer cancel()
 
 	request := kmsg.NewPtrListOffsetsRequest()
 	for _, p := range positions {
-		earliest := kmsg.NewListOffsetsRequestTopicPartition()
-		earliest.Partition = p.id.number
-		earliest.Timestamp = -2
-		request.Topics = append(request.Topics, kmsg.ListOffsetsRequestTopic{Topic: p.id.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{earliest}})
+		query := kmsg.NewListOffsetsRequestTopicPartition()
+		query.Partition = p.id.number
+		query.Timestamp = timestamp
+		request.Topics = append(request.Topics, kmsg.ListOffsetsRequestTopic{Topic: p.id.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{query}})
 	}
 
-	starts := map[partitionID]int64{}
+	offsets := map[partitionID]int64{}
 	response, err := request.RequestWith(ctx, client) // after an error, it has the answers of the other brokers
 	if response == nil {
-		return starts, err
+		return offsets, err
 	}
 	for _, topic := range response.Topics {
 		for _, p := range topic.Partitions {
 			if p.ErrorCode == 0 {
-				starts[partitionID{topic.Topic, p.Partition}] = p.Offset
+				offsets[partitionID{topic.Topic, p.Partition}] = p.Offset
 			}
 			err = cmp.Or(err, kerr.ErrorForCode(p.ErrorCode))
 		}
 	}
-	return starts, err
+	return offsets, err
 }

@@ -272,7 +272,7 @@ func TestRewindIsRefused(t *testing.T) {
 // The start offset applies only to a partition without a commit.
 func TestRewindToDeletedRecords(t *testing.T) {
 	t.Parallel()
-	for warning, lookupFails := range map[string]bool{"cannot rewind fully": false, "cannot check whether": true} {
+	for warning, lookupFails := range map[string]bool{"events may be missing": false, "cannot check whether": true} {
 		t.Run(warning, func(t *testing.T) {
 			t.Parallel()
 			env := newRewindEnv(t, harness.Postgres(t).Database(t), 1)

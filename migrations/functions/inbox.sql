@@ -172,6 +172,10 @@ begin
         stored_at timestamptz not null)', position_table);
     execute format('alter table %s owner to %s', position_table, owner);
   end if;
+  if not exists (select from pg_attribute where attrelid = position_table::regclass and attname = 'pruned') then
+    -- Whether claims of the consumer have been pruned, so that it must not read the partition from its start again.
+    execute format('alter table %s add pruned boolean not null default false', position_table);
+  end if;
   -- A failed restore leaves the table without its indexes, and possibly with a second id. The offsets in Kafka have the older one.
   if not exists (select from pg_index where indrelid = position_table::regclass and indisprimary) then
     execute format('alter table %s add primary key (consumer, consumer_group, topic, topic_id, partition)', position_table);
@@ -448,7 +452,7 @@ begin
     'now', (extract(epoch from pg_catalog.now()) * 1000::numeric)::bigint,
     'positions', array(
       select pg_catalog.jsonb_build_object('topic', p.topic, 'topic_id', p.topic_id, 'partition', p.partition, 'offset', p.next_offset,
-        'at', (extract(epoch from p.stored_at) * 1000::numeric)::bigint)
+        'pruned', p.pruned, 'at', (extract(epoch from p.stored_at) * 1000::numeric)::bigint)
       from %1$s p where p.consumer = $1 and p.consumer_group = $2));
 end
 $body$, position_table));
@@ -519,10 +523,13 @@ $body$);
   ), origins as (
     delete from %4$s o using claims c where o.consumer = c.consumer collate "C" and o.event_id = c.event_id collate "C"
   ), positions as (
-    -- A rewind to these positions would repeat the events of pruned claims. A locked one is being stored anew.
-    update %5$s p set stored_at = 'epoch' where p.ctid = any (array(
+    -- A rewind to an old position would repeat the events of pruned claims. A locked one is being stored anew.
+    update %5$s p set stored_at = case when p.stored_at < pg_catalog.now() - older_than then 'epoch' else p.stored_at end,
+      pruned = p.pruned or exists (select from claims c where c.consumer collate "C" in (p.consumer, ''::text))
+    where p.ctid = any (array(
       select i.ctid from %5$s i
-      where %2$s and i.stored_at > 'epoch'::timestamptz and i.stored_at < pg_catalog.now() - older_than and i.consumer <> ''::text
+      where %2$s and i.consumer <> ''::text and (
+        (i.stored_at > 'epoch'::timestamptz and i.stored_at < pg_catalog.now() - older_than) or (not i.pruned and exists (select from claims)))
       for update skip locked))
   )
   select pg_catalog.count(*) from claims;

@@ -77,10 +77,13 @@ func (b *bench) fillInboxTopic(ctx context.Context) error {
 		id := make([]byte, 16)
 		rand.Read(id)
 		r := kgo.Record{
-			Topic:   inboxTopic,
-			Key:     fmt.Append(nil, n%1000),
-			Value:   fmt.Appendf(nil, "%-300d", n),
-			Headers: []kgo.RecordHeader{{Key: "event_id", Value: fmt.Appendf(nil, "%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])}},
+			Topic: inboxTopic,
+			Key:   fmt.Append(nil, n%1000),
+			Value: fmt.Appendf(nil, "%-300d", n),
+			Headers: []kgo.RecordHeader{
+				{Key: "event_id", Value: fmt.Appendf(nil, "%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])},
+				{Key: "event_type", Value: []byte("Created")},
+			},
 		}
 
 		records = append(records, new(r))

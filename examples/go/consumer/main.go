@@ -73,7 +73,8 @@ func invoice(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 	if e.Type != "OrderCreated" && e.Type != "" {
 		return nil // skip other types; without a type header, the topic implies the type
 	}
-	if e.Payload == nil {
+	data := e.Data()
+	if data == nil {
 		return nil // a tombstone needs no invoice
 	}
 
@@ -81,7 +82,7 @@ func invoice(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 		ID    string
 		Total json.Number
 	}{ID: string(e.Key)}
-	if err := json.Unmarshal(e.Payload, &order); err != nil {
+	if err := json.Unmarshal(data, &order); err != nil {
 		return err
 	}
 
