@@ -29,7 +29,7 @@ func (d *dispatcher) assignLocked(client *kgo.Client, start *position) *partitio
 
 	d.discardLocked(client, p)
 	p.position = start
-	p.position.unread = start.next
+	p.position.gaps.unread = start.next
 	p.position.waiting = true
 	notify(d.compareDue)
 	return p
@@ -137,7 +137,7 @@ func (d *dispatcher) compare(client *kgo.Client, positions []*position, db store
 		}
 
 		row, _ := db.find(position)
-		position.handled = max(position.handled, row.Offset)
+		position.gaps.handled = max(position.gaps.handled, row.Offset)
 		position.adopt(v, has, db)
 		d.reportGapsLocked(position)
 		if position.seeking {
@@ -217,7 +217,7 @@ func (d *dispatcher) seek(ctx context.Context, client *kgo.Client) {
 	for _, position := range slices.DeleteFunc(positions, func(p *position) bool { return d.ownerLocked(p) == nil }) {
 		id := position.id
 		if start := starts[id]; start > position.next {
-			d.skipToLocked(position, start, skippedDeleted)
+			position.gaps.skipTo(start, skippedDeleted)
 			d.reportGapsLocked(position)
 			position.next = start
 		}

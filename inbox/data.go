@@ -56,7 +56,8 @@ func cloudEventData(envelope []byte) []byte {
 	}
 
 	media, _, _ := strings.Cut(strings.ToLower(string(field(envelope, "datacontenttype"))), ";")
-	if media = strings.TrimSpace(media); media == "" || strings.HasSuffix(media, "/json") || strings.HasSuffix(media, "+json") {
+	media = strings.TrimSpace(media)
+	if media == "" || strings.HasSuffix(media, "/json") || strings.HasSuffix(media, "+json") {
 		return textscan.Raw(envelope, []string{"data"})
 	}
 	return field(envelope, "data")

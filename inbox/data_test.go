@@ -43,7 +43,8 @@ func jsonFormats() []router.Config {
 	for _, converter := range []string{"json", "json-schema", "json-schema-auto"} {
 		for _, expand := range []string{"false", "true"} {
 			for _, envelope := range []string{"", "origin=shop"} {
-				formats = append(formats, router.Config{Format: "debezium", Headers: "type=OrderCreated", ValueConverter: converter, ExpandJSON: expand, Envelope: envelope})
+				formats = append(formats,
+					router.Config{Format: "debezium", Headers: "type=OrderCreated", ValueConverter: converter, ExpandJSON: expand, Envelope: envelope})
 			}
 		}
 	}

@@ -61,7 +61,7 @@ func ExampleConsumer_batches() {
 func ExamplePermanent() {
 	handle := func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 		var order struct{ Total json.Number }
-		if err := json.Unmarshal(e.Payload, &order); err != nil {
+		if err := json.Unmarshal(e.Data(), &order); err != nil {
 			return inbox.Permanent(fmt.Errorf("parse the order: %w", err))
 		}
 		_, err := tx.Exec(ctx, "INSERT INTO invoices (order_id, total) VALUES ($1, $2)", e.AggregateID, order.Total.String())

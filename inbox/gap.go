@@ -3,6 +3,8 @@ package inbox
 import (
 	"context"
 	"slices"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 const gapRemedy = "replay the events from the outbox with walrelay replay; see docs/operate/runbook.md#a-consumer-has-skipped-events"
@@ -13,65 +15,80 @@ type gap struct {
 	reason   string // skippedDeleted or skippedByStart
 }
 
-// skipToLocked records that the consumer will not get the records before offset. The next comparison reports that, because only the
-// database can tell whether it had handled them before a reset of the offsets.
-func (d *dispatcher) skipToLocked(p *position, offset int64, reason string) {
-	if p.unread == noOffset || offset <= p.unread {
-		return
-	}
-	p.gaps = append(p.gaps, gap{from: p.unread, to: offset, reason: reason})
-	p.unread = offset
-	notify(d.compareDue)
+// gapFinder follows the fetches of a partition. Its gaps wait for the next comparison, because only the database
+// can tell whether their events were handled before a reset of the offsets.
+type gapFinder struct {
+	unread       int64 // the offset after the last fetched record, or where fetching must begin; noOffset for a new group
+	handled      int64 // the highest position that the database has had
+	startMayPass bool  // the first record will show whether a chosen start is past unread
+	found        []gap
 }
 
-// checkFetchLocked looks for a gap before the first record of a fetch, at which the log began at start. The holes of compaction
-// and of aborted transactions are none.
-func (d *dispatcher) checkFetchLocked(p *position, start, first int64) {
-	d.skipToLocked(p, min(start, first), skippedDeleted)
-	if p.startMayPass {
-		d.skipToLocked(p, first, skippedByStart)
-		p.startMayPass = false
+// skipTo records that the consumer will not get the records before offset.
+func (f *gapFinder) skipTo(offset int64, reason string) {
+	if f.unread != noOffset && offset > f.unread {
+		f.found = append(f.found, gap{from: f.unread, to: offset, reason: reason})
+		f.unread = offset
 	}
 }
 
-// reportGapsLocked logs and counts the gaps of p, without the offsets that it has handled before.
-func (d *dispatcher) reportGapsLocked(p *position) {
-	for _, g := range p.gaps {
-		from := max(g.from, p.handled)
-		if from >= g.to {
-			continue
+// fetched records a fetch that has records. The holes of compaction and of aborted transactions are no gaps.
+func (f *gapFinder) fetched(p kgo.FetchPartition) {
+	first := p.Records[0].Offset
+	f.skipTo(min(p.LogStartOffset, first), skippedDeleted)
+	if f.startMayPass {
+		f.skipTo(first, skippedByStart)
+		f.startMayPass = false
+	}
+	f.unread = p.Records[len(p.Records)-1].Offset + 1
+}
+
+// take returns each gap once, without the offsets that have been handled.
+func (f *gapFinder) take() (gaps []gap) {
+	for _, g := range f.found {
+		g.from = max(g.from, f.handled)
+		if g.from < g.to {
+			gaps = append(gaps, g)
 		}
+	}
+	f.found = nil
+	return gaps
+}
 
+func (d *dispatcher) reportGapsLocked(p *position) {
+	for _, g := range p.gaps.take() {
 		reason := "Kafka has deleted records that the consumer had yet to read"
 		if g.reason == skippedByStart {
 			reason = "the chosen start offset is past the position in the database"
 		}
-		d.metrics.skipped.WithLabelValues(g.reason).Add(float64(g.to - from))
-		d.log.Warn("events may be missing", "topic", p.id.topic, "partition", p.id.number, "from", from, "to", g.to-1, "reason", reason, "remedy", gapRemedy)
+		d.metrics.skipped.WithLabelValues(g.reason).Add(float64(g.to - g.from))
+		d.log.Warn("events may be missing", "topic", p.id.topic, "partition", p.id.number, "from", g.from, "to", g.to-1, "reason", reason, "remedy", gapRemedy)
 	}
-	p.gaps = nil
 }
 
 // checkIdle looks for gaps in the partitions without queued events. If Kafka has deleted all records, no fetch reveals that.
-func (d *dispatcher) checkIdle(ctx context.Context, client *groupClient) {
+func (d *dispatcher) checkIdle(ctx context.Context, client *kgo.Client) {
 	if d.full() {
 		return // kgo may have fetched records that wait to be polled
 	}
 
 	unread := map[*position]int64{}
 	idle := d.positionsWhere(func(p *position) bool {
-		unread[p] = p.unread
-		return p.unread != noOffset && !p.seeking && len(d.partitions[p.id].queue) == 0
+		unread[p] = p.gaps.unread
+		return p.gaps.unread != noOffset && !p.seeking && len(d.partitions[p.id].queue) == 0
 	})
 	if idle == nil {
 		return
 	}
-	starts, _ := listOffsets(ctx, client.Client, idle, logStart) // the watcher reports unavailable partitions
+	starts, _ := listOffsets(ctx, client, idle, logStart) // the watcher reports unavailable partitions
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	for _, p := range slices.DeleteFunc(idle, func(p *position) bool { return p.unread != unread[p] }) {
-		d.skipToLocked(p, starts[p.id], skippedDeleted)
+	for _, p := range slices.DeleteFunc(idle, func(p *position) bool { return p.gaps.unread != unread[p] }) {
+		p.gaps.skipTo(starts[p.id], skippedDeleted)
+		if p.gaps.found != nil {
+			notify(d.compareDue)
+		}
 	}
 }

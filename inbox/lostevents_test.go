@@ -78,7 +78,7 @@ func TestOwnEventsAfterTheRestoreOfADump(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct{ want, warning string }{
 		"current functions":  {"1 3 2", skippedAsLost},
-		"released functions": {"1 2 3", "walrelay migrate inbox"},
+		"released functions": {"1 2 3", "cannot check whether this database"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

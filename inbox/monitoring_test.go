@@ -130,6 +130,7 @@ func TestMetricsWithTheReleasedFunctions(t *testing.T) {
 	env.produce(t, record("a", "1"))
 	w := env.newWatched(t)
 	w.start(t, env.broker)
+	w.output.await(t, "missing or outdated")
 	w.output.await(t, "cannot count the dead letters")
 	awaitMetrics(t, w.registry, map[string]float64{"events_handled_total": 1, "ready": 1, "dead_letters": -1})
 }

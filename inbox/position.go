@@ -84,15 +84,12 @@ type position struct {
 	rewound bool // an offset beyond next may be from before a rewind, and must not be committed
 	revoked bool
 
-	unread  int64 // the offset after the last fetched record, or where the fetching must begin
-	handled int64 // the highest position that the database has had, which is above next after a reset backwards
-	gaps    []gap // that have yet to be reported
+	gaps gapFinder
 
 	// These describe the start of a partition without a committed offset.
-	uncommitted  bool // until the first comparison
-	start        kgo.Offset
-	startByHook  bool
-	startMayPass bool // the first record will show whether the start is past unread
+	uncommitted bool // until the first comparison
+	start       kgo.Offset
+	startByHook bool
 }
 
 // verdict is the result of comparing a position with the database.
@@ -182,9 +179,7 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 // seekTo makes the client continue at offset.
 func (p *position) seekTo(offset int64) {
 	p.next = offset
-	p.unread = offset
-	p.handled = offset
-	p.gaps = nil
+	p.gaps = gapFinder{unread: offset}
 	p.leaderEpoch = noEpoch
 	p.storedEpoch = noEpoch
 	p.seeking = true

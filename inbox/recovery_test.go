@@ -55,6 +55,7 @@ func (env *testEnv) produce(t *testing.T, records ...*kgo.Record) {
 func (env *testEnv) start(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Opt) (stop func()) {
 	in, err := inbox.New(env.conn, inbox.Config{Consumer: "billing"})
 	check(t, err)
+	in.SetProbeEvery(time.Hour) // a slow test would otherwise log the topic that it does not use
 	c.Inbox = in
 	c.Tries = cmp.Or(c.Tries, 1)
 	if c.Handle == nil {

@@ -82,19 +82,20 @@ func (d *dispatcher) startAfter(client *kgo.Client, p *position, former formerPo
 	}
 
 	first := p.next
-	fetchedTo := p.unread
-	p.unread = former.offset
-	d.skipToLocked(p, former.logStart, skippedDeleted)
+	fetchedTo := p.gaps.unread
+	p.gaps.unread = former.offset
+	p.gaps.skipTo(former.logStart, skippedDeleted)
 
-	switch chosen := p.startByHook || p.start != kgo.NewOffset().AtStart(); {
+	chosen := p.startByHook || p.start != kgo.NewOffset().AtStart()
+	switch {
 	case chosen && first != noOffset:
-		d.skipToLocked(p, first, skippedByStart)
+		p.gaps.skipTo(first, skippedByStart)
 	case p.start == kgo.NewOffset().AtEnd():
-		d.skipToLocked(p, former.logEnd, skippedByStart) // there may be no first record for a long time
+		p.gaps.skipTo(former.logEnd, skippedByStart) // there may be no first record for a long time
 	default:
-		p.startMayPass = chosen
+		p.gaps.startMayPass = chosen
 	}
-	p.unread = max(p.unread, fetchedTo)
+	p.gaps.unread = max(p.gaps.unread, fetchedTo)
 }
 
 func (r *rewinder[Tx]) reportExpired(resumed, restarted []string) {

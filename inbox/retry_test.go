@@ -232,7 +232,7 @@ func TestSingleConnectionIsShared(t *testing.T) {
 
 			env.db.Exec(t, `INSERT INTO inbox VALUES ('billing', 'old', 't', now() - interval '2 days');
 				SELECT inbox_set_aside('billing', 'stored' || n, 'orders', 'a', null, null, 'bug') FROM generate_series(1, 100) n`)
-			env.produce(t, record("a", "1"), record("b", "2"), withHeaders("payments", "c", "event_id", "3"))
+			env.produce(t, record("a", "1"), record("b", "2"), payment("c", "3"))
 			log, output := captureLog()
 			stop := env.start(t, inbox.Consumer[pgx.Tx]{Keep: time.Hour, Log: log})
 			env.await(t, `SELECT count(*) FROM effects`, "103")
@@ -251,7 +251,7 @@ func TestInboxIsUpgradedUnderARunningConsumer(t *testing.T) {
 	released, err := os.ReadFile("../migrations/testdata/ecf6d22a/inbox.sql")
 	check(t, err)
 
-	env.db.Exec(t, `DROP TABLE inbox_dead_letter CASCADE; DROP FUNCTION inbox_first_of_key;`+string(released))
+	env.db.Exec(t, `DROP TABLE inbox_dead_letter CASCADE; DROP FUNCTION inbox_first_of_key, inbox_backlog;`+string(released))
 	env.db.Exec(t, `SELECT inbox_set_aside('billing', '1', 'orders', 'a', null, null, 'bug')`)
 	env.produce(t, record("a", "2"), payment("b", "3"))
 	log, output := captureLog()

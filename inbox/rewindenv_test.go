@@ -126,6 +126,7 @@ func (env *rewindEnv) failOver(t *testing.T, backup string) {
 func (env *rewindEnv) run(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Opt) (stop func()) {
 	in, err := inbox.New(env, inbox.Config{Consumer: env.consumer})
 	check(t, err)
+	in.SetProbeEvery(time.Second)
 	c.Inbox = in
 	c.BatchSize = env.batchSize
 	c.Log = env.log

@@ -56,13 +56,13 @@ func (w *watcher) run(ctx context.Context) error {
 		}
 		w.health.setKafka(unready)
 		w.report(found)
-		if unready == nil {
-			w.queues.checkIdle(ctx, w.client)
-		}
 
 		// Lowering the option instead would make kgo reject a caller's larger MetadataMinAge.
 		if w.client.OptValue(kgo.MetadataMaxAge) == kgoMetadataMaxAge {
 			w.client.ForceMetadataRefresh()
+		}
+		if unready == nil {
+			w.queues.checkIdle(ctx, w.client.Client)
 		}
 		return nil
 	})
