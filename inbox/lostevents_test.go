@@ -70,6 +70,7 @@ func TestRewindSkipsOwnLostEvents(t *testing.T) {
 	env.publish(t, 5, 7)
 	env.awaitIDs(t, "own", "1 2 3 5 7")
 	env.expectLogged(t, skippedAsLost, 3)
+	awaitMetrics(t, env.registry, map[string]float64{"records_skipped_total/lost_transaction": 3})
 }
 
 // A dump does not show when it was taken, so only an id that a later row has proves a loss.
@@ -77,7 +78,7 @@ func TestOwnEventsAfterTheRestoreOfADump(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct{ want, warning string }{
 		"current functions":  {"1 3 2", skippedAsLost},
-		"released functions": {"1 2 3", "walrelay migrate inbox"},
+		"released functions": {"1 2 3", "cannot check whether this database"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

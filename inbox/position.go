@@ -5,6 +5,8 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // noOffset stands for an offset that is not known yet.
@@ -81,6 +83,13 @@ type position struct {
 	seeking bool // the client has yet to return to next
 	rewound bool // an offset beyond next may be from before a rewind, and must not be committed
 	revoked bool
+
+	gaps gapFinder
+
+	// These describe the start of a partition without a committed offset.
+	uncommitted bool // until the first comparison
+	start       kgo.Offset
+	startByHook bool
 }
 
 // verdict is the result of comparing a position with the database.
@@ -100,6 +109,17 @@ const (
 	rewindDisabled
 	resetMaySkip
 )
+
+// result returns the label of walrelay_inbox_rewinds_total for a verdict other than inSync.
+func (v verdict) result() string {
+	switch v {
+	case rewind, recheck:
+		return rewindDone
+	case unchecked, committedByOther:
+		return rewindUnchecked
+	}
+	return rewindRefused
+}
 
 // rewindPolicy has the fields of Consumer and the options that restrict a rewind.
 type rewindPolicy struct {
@@ -125,7 +145,7 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 	}
 
 	switch {
-	case has.Offset >= p.next, !ours && !found:
+	case has.Offset >= p.next, !ours && (!found || p.uncommitted):
 		return inSync, has
 	case !ours:
 		return committedByOther, has
@@ -156,6 +176,16 @@ func (p *position) compare(db storedPositions, policy rewindPolicy) (verdict, ch
 	return rewind, has
 }
 
+// seekTo makes the client continue at offset.
+func (p *position) seekTo(offset int64) {
+	p.next = offset
+	p.gaps = gapFinder{unread: offset}
+	p.leaderEpoch = noEpoch
+	p.storedEpoch = noEpoch
+	p.seeking = true
+	p.rewound = true
+}
+
 // adopt records the result of compare.
 func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 	r := &p.receipt
@@ -166,11 +196,7 @@ func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 			r.Reread.At = has.At
 		}
 
-		p.next = has.Offset
-		p.leaderEpoch = noEpoch
-		p.storedEpoch = noEpoch
-		p.seeking = true
-		p.rewound = true
+		p.seekTo(has.Offset)
 		r.Stored = min(r.Stored, has.Offset)
 	case v != inSync || r.Database != db.Database || r.Owner != db.owner || r.TopicID != p.topicID || p.next == noOffset:
 		*r = receipt{Database: db.Database, Owner: db.owner, TopicID: p.topicID, Stored: noOffset, First: checkpoint{Offset: p.next, At: db.Now}}

@@ -55,6 +55,7 @@ func (env *testEnv) produce(t *testing.T, records ...*kgo.Record) {
 func (env *testEnv) start(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Opt) (stop func()) {
 	in, err := inbox.New(env.conn, inbox.Config{Consumer: "billing"})
 	check(t, err)
+	in.SetProbeEvery(time.Hour) // a slow test would otherwise log the topic that it does not use
 	c.Inbox = in
 	c.Tries = cmp.Or(c.Tries, 1)
 	if c.Handle == nil {
@@ -65,6 +66,11 @@ func (env *testEnv) start(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Op
 
 // startConsumer runs c, by default for the topics orders and payments.
 func startConsumer[Tx any](t *testing.T, c inbox.Consumer[Tx], opts ...kgo.Opt) (stop func()) {
+	return runConsumer(t, &c, opts...)
+}
+
+func runConsumer[Tx any](t *testing.T, c *inbox.Consumer[Tx], opts ...kgo.Opt) (stop func()) {
+	c.ShutdownTimeout = cmp.Or(c.ShutdownTimeout, -1) // many handlers hang until they are canceled
 	c.Log = cmp.Or(c.Log, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	defaults := []kgo.Opt{kgo.ConsumeTopics("orders", "payments"), kgo.HeartbeatInterval(100 * time.Millisecond)}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -95,7 +101,9 @@ const (
 )
 
 // payment returns a record for the second partition.
-func payment(key, id string) *kgo.Record { return withHeaders("payments", key, "event_id", id) }
+func payment(key, id string) *kgo.Record {
+	return withHeaders("payments", key, "event_id", id, "event_type", "Paid")
+}
 
 func withHeaders(topic, key string, pairs ...string) *kgo.Record {
 	r := &kgo.Record{Topic: topic, Key: []byte(key), Value: []byte(`{"specversion":"1.0","id":"structured","type":"Created"}`)}

@@ -8,7 +8,7 @@
 --
 --   grant execute on function {{.ClaimSQL}}(text, text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text, text),
 --     {{.ClaimSQL}}(text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text),
---     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}}, {{.PositionsSQL}}, {{.LostEventsSQL}} to <role>;
+--     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}}, {{.PositionsSQL}}, {{.LostEventsSQL}}, {{.BacklogSQL}} to <role>;
 --
 -- To run "walrelay inbox", it also needs SELECT on {{.DeadLettersSQL}}.
 --
@@ -26,6 +26,7 @@ declare
   position_table constant pg_catalog.text := {{.PositionTableLiteral}};
   positions constant pg_catalog.text := {{.PositionsLiteral}};
   lost_events constant pg_catalog.text := {{.LostEventsLiteral}};
+  backlog constant pg_catalog.text := {{.BacklogLiteral}};
   claim constant pg_catalog.text := {{.ClaimLiteral}};
   set_aside constant pg_catalog.text := {{.SetAsideLiteral}};
   next constant pg_catalog.text := {{.NextLiteral}};
@@ -210,6 +211,10 @@ begin
         stored_at timestamptz not null)', position_table);
     execute format('alter table %s owner to %s', position_table, owner);
   end if;
+  if not exists (select from pg_attribute where attrelid = position_table::regclass and attname = 'pruned') then
+    -- Whether claims of the consumer have been pruned, so that it must not read the partition from its start again.
+    execute format('alter table %s add pruned boolean not null default false', position_table);
+  end if;
   -- A failed restore leaves the table without its indexes, and possibly with a second id. The offsets in Kafka have the older one.
   if not exists (select from pg_index where indrelid = position_table::regclass and indisprimary) then
     execute format('alter table %s add primary key (consumer, consumer_group, topic, topic_id, partition)', position_table);
@@ -278,7 +283,8 @@ $body$, {{.ClaimText}} || ' was called outside of a transaction: the event would
   functions := array[same_origin || '(text, text, text, text)', original_id || '(text, text, jsonb)', is_claimed || '(text, text, text, text)',
     claim || '(text, text, text, text)', claim || '(text, uuid, text, text)', claim || '(text, text, text, text, text)',
     claim || '(text, uuid, text, text, text)', set_aside || '(text, text, text, text, bytea, jsonb, text)', next || '(text, bigint)',
-    first_of_key || '(text, text, text)', positions || '(text, text, jsonb)', lost_events || '(text, text[], text[], bigint)'];
+    first_of_key || '(text, text, text)', positions || '(text, text, jsonb)', lost_events || '(text, text[], text[], bigint)',
+    backlog || '(text)'];
   if 'processed_at' = any (columns) then
     functions := functions || array[prune || '(interval, integer)', prune_consumer || '(text, interval, integer)'];
   end if;
@@ -453,6 +459,11 @@ begin
 end
 $body$, dead_letters, format(key_hash, 'e.key', 'e.topic', 'e.consumer'), format(key_hash, 'l.key', 'l.topic', 'l.consumer')));
 
+  execute format('create or replace function %s(consumer text, out events bigint, out oldest_seconds double precision)
+    language sql stable %s as %L', backlog, definer, format($body$
+  select pg_catalog.count(*), coalesce(extract(epoch from pg_catalog.now() - pg_catalog.min(l.set_aside_at))::float8, 0) from %s l where l.consumer = $1;
+$body$, dead_letters));
+
   -- Stores the given positions, and returns all of the group. The id is created here, so that a copy of the schema gets its own.
   -- A restore adds the primary key after it has loaded the rows. Until then, the table only seems to lack an id and positions.
   execute format('create or replace function %s(consumer text, consumer_group text, updates jsonb)
@@ -480,7 +491,7 @@ begin
     'now', (extract(epoch from pg_catalog.now()) * 1000::numeric)::bigint,
     'positions', array(
       select pg_catalog.jsonb_build_object('topic', p.topic, 'topic_id', p.topic_id, 'partition', p.partition, 'offset', p.next_offset,
-        'at', (extract(epoch from p.stored_at) * 1000::numeric)::bigint)
+        'pruned', p.pruned, 'at', (extract(epoch from p.stored_at) * 1000::numeric)::bigint)
       from %1$s p where p.consumer = $1 and p.consumer_group = $2));
 end
 $body$, position_table));
@@ -551,10 +562,13 @@ $body$);
   ), origins as (
     delete from %4$s o using claims c where o.consumer = c.consumer collate "C" and o.event_id = c.event_id collate "C"
   ), positions as (
-    -- A rewind to these positions would repeat the events of pruned claims. A locked one is being stored anew.
-    update %5$s p set stored_at = 'epoch' where p.ctid = any (array(
+    -- A rewind to an old position would repeat the events of pruned claims. A locked one is being stored anew.
+    update %5$s p set stored_at = case when p.stored_at < pg_catalog.now() - older_than then 'epoch' else p.stored_at end,
+      pruned = p.pruned or exists (select from claims c where c.consumer collate "C" in (p.consumer, ''::text))
+    where p.ctid = any (array(
       select i.ctid from %5$s i
-      where %2$s and i.stored_at > 'epoch'::timestamptz and i.stored_at < pg_catalog.now() - older_than and i.consumer <> ''::text
+      where %2$s and i.consumer <> ''::text and (
+        (i.stored_at > 'epoch'::timestamptz and i.stored_at < pg_catalog.now() - older_than) or (not i.pruned and exists (select from claims)))
       for update skip locked))
   )
   select pg_catalog.count(*) from claims;
@@ -573,6 +587,7 @@ $body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origin
       (claim || '(text, uuid, text, text, text)', claim || '(text, uuid, text, text)'),
       (positions || '(text, text, jsonb)', claim || '(text, text, text, text)'),
       (lost_events || '(text, text[], text[], bigint)', claim || '(text, text, text, text)'),
+      (backlog || '(text)', claim || '(text, text, text, text)'),
       (first_of_key || '(text, text, text)', is_claimed || '(text, text, text, text)'),
       (prune_consumer || '(text, interval, integer)', prune || '(interval, integer)')) v (signature, model)
     where signature = any (added) and model <> all (added)
