@@ -44,7 +44,8 @@ type Shared struct {
 	// What one session leaves to the next.
 	Leadership Leadership
 
-	Anomalies Anomalies
+	Anomalies   Anomalies
+	WaitContact WaitContact
 
 	session latestSession
 }

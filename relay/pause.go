@@ -47,6 +47,7 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 		}
 
 		if p.Since.IsZero() {
+			s.shared.WaitContact.Clear()
 			if !loggedAt.IsZero() { // the pause is gone: check that walrelay_state was not dropped
 				if err := s.tables.CheckWhilePaused(ctx, conn); err != nil {
 					return err
@@ -61,6 +62,7 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 			return nil
 		}
 
+		s.shared.WaitContact.Record()
 		s.paused.Store(new(p.Since))
 		if time.Since(loggedAt) > pauseLogInterval {
 			s.log.Warn("paused: nothing is published until you run "+s.outbox.Command("resume"), "since", p.Since.UTC().Format(time.RFC3339))

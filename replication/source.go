@@ -175,6 +175,14 @@ func (src *Source) Received() (pglogrepl.LSN, time.Time) {
 	return current.received, current.statusSentAt
 }
 
+// MessageInterval returns how often a healthy stream renews State.LastMessage, or 0 if no stream is being read.
+func (src *Source) MessageInterval() time.Duration {
+	if current := src.state.Load(); current.Phase != PhaseStreaming || current.full {
+		return 0
+	}
+	return pingAfter + 2*src.cfg.StatusInterval // one status update requests a reply, and the next records it
+}
+
 // State returns the current state.
 func (src *Source) State() State { return *src.state.Load() }
 

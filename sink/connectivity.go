@@ -94,6 +94,18 @@ func (p *Producer) Reachable() error {
 	return fmt.Errorf("kafka at %s cannot be reached: %w: %s", strings.Join(c.cfg.Brokers, ","), cause, hint)
 }
 
+// ReachableSince returns since when Kafka has been reachable, or zero if it is not.
+func (p *Producer) ReachableSince() time.Time {
+	c := p.connectivity
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.mu.state != reachable {
+		return time.Time{}
+	}
+	return c.mu.since
+}
+
 func (c *connectivity) hintLocked(err error) string {
 	hint := c.cfg.auth().AuthHint(err)
 	if hint == "" && !c.mu.accepted {

@@ -14,9 +14,9 @@ import (
 	"walrelay/postgres/shard"
 )
 
-// retryInterval is how often a standby tries the lock. It never waits inside SQL, because a waiting
+// RetryInterval is how often a standby tries the lock. It never waits inside SQL, because a waiting
 // pg_advisory_lock holds back the xmin horizon of the database.
-const retryInterval = time.Second
+const RetryInterval = time.Second
 
 // IdleTimeout is how long the connection of a lock may be silent before the server closes it. It
 // bounds the takeover from a leader that hangs. While streaming, wal_sender_timeout applies instead.
@@ -35,6 +35,9 @@ type Lock struct {
 	// OnRequest, if set, is called every second while a standby waits for a leader that requests a
 	// takeover. It reports whether this relay is a candidate, and must not block.
 	OnRequest func() bool
+
+	// OnHeld, if set, is called each time a standby finds the lock held. It must not block.
+	OnHeld func()
 
 	limited bool // IdleTimeout is set on conn
 
@@ -115,6 +118,9 @@ func (l *Lock) standBy(ctx context.Context, try func(context.Context) (bool, err
 
 		if attempt == 1 {
 			onStandby()
+		}
+		if l.OnHeld != nil {
+			l.OnHeld()
 		}
 
 		if l.OnRequest != nil && (requested || attempt%requestAttempts == 0) {

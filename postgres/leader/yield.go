@@ -34,7 +34,7 @@ func (l *Lock) RequestTakeover(ctx context.Context) (offered bool, err error) {
 // subject to IdleTimeout, so that the leader does not yield to a standby that hangs.
 func (l *Lock) awaitRetry(ctx context.Context, candidate bool) error {
 	if !candidate {
-		return timing.Sleep(ctx, retryInterval)
+		return timing.Sleep(ctx, RetryInterval)
 	}
 
 	offer := l.signal(offerNamespace)
@@ -43,7 +43,7 @@ func (l *Lock) awaitRetry(ctx context.Context, candidate bool) error {
 		return err
 	}
 
-	if err := timing.Sleep(ctx, retryInterval); err != nil {
+	if err := timing.Sleep(ctx, RetryInterval); err != nil {
 		return err
 	}
 

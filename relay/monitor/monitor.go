@@ -24,6 +24,7 @@ const (
 	staleAfter         = 30 * time.Second // lifetime of a sample; extended if sampling is slow
 	slowSample         = 40 * time.Second // further lifetime while the next sample is taken; exceeds the timeout of a query
 	progressInterval   = 100 * time.Millisecond
+	wakeInterval       = 500 * time.Millisecond // between checks, without I/O, of whether a sample is needed early
 )
 
 // ReasonSwept is the Failure.Reason of a session that the relay ended on purpose, to publish
@@ -61,6 +62,7 @@ type Monitor struct {
 	rate         atomic.Pointer[float64] // events per second of a pooled table
 	ignoredAtAck atomic.Int64            // Progress.Ignored at the last acknowledgement
 	stall        stallDetector
+	contact      contactLog
 	cycles       *cycleTimer
 	history      history
 }
@@ -130,6 +132,7 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 	received := 0.0
 	for ctx.Err() == nil {
 		idle := false
+		before := m.relay.Progress()
 		s, began, err := m.take(ctx, smp, pool, 0)
 		switch {
 		case ctx.Err() != nil:
@@ -141,13 +144,28 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 			received = p.Received
 		}
 
-		waited := max(sampleInterval, s.Pause)
-		_ = timing.Sleep(ctx, waited)
+		m.awaitNextSample(ctx, before, s.Pause, func() bool { return idle && m.relay.Progress().Received == received })
+	}
+}
+
+// awaitNextSample waits for at least pause. sampled is the relay's progress when the last attempt began.
+func (m *Monitor) awaitNextSample(ctx context.Context, sampled Progress, pause time.Duration, idle func() bool) {
+	began := time.Now()
+	due := max(sampleInterval, pause)
+	for timing.Sleep(ctx, wakeInterval) == nil {
+		waited := time.Since(began)
+		if waited >= pause && m.contact.get().needsSample(sampled, m.relay.Progress(), time.Now()) {
+			return
+		}
+		if waited < due {
+			continue
+		}
 
 		// New rows end the longer wait, or the start of a bulk import would be reported as no backlog.
-		for ; idle && waited < idleSampleInterval && m.relay.Progress().Received == received; waited += sampleInterval {
-			_ = timing.Sleep(ctx, sampleInterval)
+		if due >= idleSampleInterval || !idle() {
+			return
 		}
+		due += sampleInterval
 	}
 }
 
@@ -156,7 +174,9 @@ func (m *Monitor) take(ctx context.Context, smp *sampler, pool *postgres.Pool, e
 	m.sampling.Store(smp.lastError == "")
 	defer m.sampling.Store(false)
 
+	m.contact.begin(time.Now())
 	s, began, err = smp.take(ctx, pool)
+	m.contact.end(&s, err)
 	s.Took = time.Since(began)
 	s.Extended = extended
 	if err == nil || postgres.IsTimeout(err) { // any other failure is no load

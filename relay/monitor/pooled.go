@@ -36,6 +36,7 @@ func (m *Monitor) runPooled(ctx context.Context) {
 			s := *last
 			s.At = time.Now()
 			smp.setDrained(&s)
+			m.contact.end(&s, nil)
 			m.latest.Store(&s)
 			m.stall.observePending(s.At, false)
 			continue

@@ -143,14 +143,20 @@ func stallCause(snap Snapshot, s *sample) string {
 	switch last := snap.LastRejection; {
 	case snap.PausedSince != nil:
 		return fmt.Sprintf("paused by an operator since %s: walrelay resume", snap.PausedSince.UTC().Format(time.RFC3339))
-	case time.Since(last.At) < stalledAfter:
+	case time.Since(last.At) < stalledAfter && last.At.After(snap.KafkaSince):
 		return describeFailure(last)
 	case len(snap.UnavailableTopics) > 0:
 		return "topic is missing or not writable: " + topicdelay.List(slices.Sorted(maps.Keys(snap.UnavailableTopics)))
 	case len(delays) > 0:
 		return delays[0].Text
-	case snap.Progress.Counts.InFlight > 0:
+	case snap.Progress.Leader && time.Since(snap.Progress.Since) < sampleInterval:
+		return "a new session has only just begun"
+	case snap.Progress.Leader && time.Since(snap.KafkaSince) < reconnectGrace:
+		return "kafka has only just become reachable"
+	case snap.awaitsKafka():
 		return "kafka does not respond to produce requests"
+	case snap.Progress.Counts.InFlight > 0:
+		return "the relay has read them, and awaits their acknowledgement"
 	case s != nil && s.SlotLag != nil && s.SlotLag.Cause.Text != "":
 		return s.SlotLag.Cause.Text
 	case snap.Progress.SessionError != nil:

@@ -60,6 +60,14 @@ func (m *Monitor) Status() Status {
 		s.Last.Over = m.hasRecovered(snap, s.Last.At)
 	}
 
+	contact := m.contact.get()
+	s.LastContact = contact.last(snap.Progress)
+	if contact.silent(snap.Progress, s.Now) {
+		s.Silent = true
+		s.DownSince = new(s.LastContact)
+		s.ToDo = append(s.ToDo, silenceToDo(s.Now.Sub(s.LastContact)))
+	}
+
 	if snap.KafkaErr != nil {
 		s.ToDo = append(s.ToDo, ToDo{"Kafka is unreachable: events wait in PostgreSQL until a broker accepts the relay", "walrelay doctor  # tests each broker"})
 	}
@@ -83,33 +91,45 @@ func (m *Monitor) Status() Status {
 	}
 
 	if current := m.current(); current != nil {
-		latest := *current
-		latest.HasLeader = latest.HasLeader || snap.Progress.Leader || snap.Switching // this relay may have become leader since the sample
-		s.addSample(&m.target, &latest, m.lag(current), snap.KeptRows)
-
-		if latest.reportsLock(snap) {
-			s.ToDo = append(s.ToDo, latest.lockToDo(snap))
-		}
-
-		s.ToDo = append(s.ToDo, m.ignoredToDo(snap, current)...)
-		s.ToDo = append(s.ToDo, m.filterToDo(current)...)
-		if latest.SlotLag != nil && !latest.predatesStream(snap) {
-			s.ToDo = append(s.ToDo, latest.slotToDo(snap)...)
-			s.LagSeconds = new(latest.slotLagNow().Unconfirmed.Seconds())
-		}
-		if latest.lacksLeader() && !snap.restartsForTopic() {
-			s.ToDo = append(s.ToDo, ToDo{NoLeader + ". This relay is running, but has not become the leader", "walrelay doctor"})
-		}
-	} else if snap.Poll == nil && !snap.Standby {
-		s.Slot = snap.Slot.status(m.target.Slot.Names.Slot())
+		s.Outdated = s.Silent || contact.outdates(current, s.Now)
+		m.addCurrent(&s, current, snap)
 	}
 
+	unsampled := s.Counted == nil || snap.streaming() // the first sample can precede the slot
+	if s.Slot == nil && unsampled && snap.Poll == nil && !snap.Standby {
+		s.Slot = snap.Slot.status(m.target.Slot.Names.Slot())
+	}
 	if s.Slot != nil {
 		s.Settled = snap.SettledLSN.String()
 	}
 
 	s.addGap(m.lastGap(snap.Gap), m.target.Outbox.Program)
 	return s
+}
+
+// addCurrent adds the figures of a sample, and the conditions that it shows.
+func (m *Monitor) addCurrent(s *Status, current *sample, snap Snapshot) {
+	latest := current.updated(snap)
+	s.addSample(&m.target, latest, m.lag(current), snap.KeptRows)
+	s.CatchingUp = s.Ready && !s.Outdated && latest.catchingUp(snap)
+
+	if latest.reportsLock(snap) {
+		s.ToDo = append(s.ToDo, latest.lockToDo(snap))
+	}
+
+	s.ToDo = append(s.ToDo, m.ignoredToDo(snap, current)...)
+	s.ToDo = append(s.ToDo, m.filterToDo(current)...)
+	if latest.SlotLag != nil && !latest.predatesStream(snap) {
+		s.LagSeconds = new(latest.slotLagNow().Unconfirmed.Seconds())
+		if !s.Outdated && !latest.catchingUp(snap) {
+			s.ToDo = append(s.ToDo, latest.slotToDo(snap)...)
+		}
+	}
+
+	betweenSessions := snap.DownSince != nil && time.Since(*snap.DownSince) < sampleInterval
+	if latest.lacksLeader() && !s.Outdated && !betweenSessions && !snap.restartsForTopic() {
+		s.ToDo = append(s.ToDo, ToDo{NoLeader + ". This relay is running, but has not become the leader", "walrelay doctor"})
+	}
 }
 
 // Peek returns the status of an outbox from PostgreSQL, without a running relay.

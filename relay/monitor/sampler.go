@@ -37,6 +37,7 @@ type sampler struct {
 	last         sample
 	lastProgress Progress  // at the last sample
 	lastError    string    // why the last sample failed; empty if it did not
+	unanswered   bool      // the last attempt got no answer from PostgreSQL
 	stateAt      time.Time // when readState last queried PostgreSQL
 	stateKey     stateKey  // the relay's state at that time
 	countedAt    time.Time
@@ -80,6 +81,10 @@ func stateKeyOf(snap Snapshot) stateKey {
 // sample is the state of the outbox in PostgreSQL at one time.
 type sample struct {
 	At          time.Time
+	Answered    time.Time // At, if PostgreSQL is known to have answered then; otherwise zero
+	AfterOutage bool      // PostgreSQL did not answer the previous attempt
+	GainedAt    time.Time // see gainedAt
+	Published   int64     // Progress.Published at that time
 	Took        time.Duration
 	CountTook   time.Duration          // the part of Took in which the backlog was counted
 	Pause       time.Duration          // the least time until the next sample
@@ -125,6 +130,7 @@ func (smp *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, be
 		s, err = smp.read(ctx)
 		return err
 	})
+	smp.unanswered = err != nil && !isAnswer(err)
 	if err != nil || s.Failed[backlogAge] != nil {
 		smp.backlog.interrupted = true
 	}
@@ -157,6 +163,13 @@ func (smp *sampler) read(ctx context.Context) (s sample, err error) {
 	}
 
 	snap := smp.snapshot()
+	s.AfterOutage = smp.unanswered
+	s.Published = snap.Progress.Published
+	err = smp.confirmContact(ctx, &s, snap)
+	if err != nil {
+		return s, err
+	}
+
 	err = smp.readState(ctx, &s, snap)
 	if err != nil {
 		return s, err
@@ -195,6 +208,7 @@ func (smp *sampler) read(ctx context.Context) (s sample, err error) {
 	}
 
 	s.Elsewhere = smp.pooled && snap.Standby && s.HasLeader
+	s.GainedAt = s.gainedAt(&smp.last)
 	smp.last = s
 	smp.lastProgress = snap.Progress
 	return s, nil

@@ -113,6 +113,7 @@ func (s *sample) slotLagNow() (lag slotLag) {
 func (s *sample) slotToDo(snap Snapshot) []ToDo {
 	switch lag := s.slotLagNow(); {
 	case !s.Paused.Since.IsZero(), !s.HasLeader: // those have their own entries
+	case snap.KafkaErr != nil && !lag.Cause.Lasting: // so has that
 	case lag.Unconfirmed >= stalledAfter, lag.Cause.Lasting:
 		why := s.lagCause(snap)
 		return []ToDo{{fmt.Sprintf("The slot has been lagging for %v: %s", lag.Unconfirmed.Round(time.Second), why.Text), why.Command}}
@@ -139,11 +140,9 @@ func (s *sample) waitingText() string {
 func (s *sample) lagCause(snap Snapshot) ToDo {
 	delays := delayCauses(snap, s)
 	switch cause := s.SlotLag.Cause; {
-	case snap.KafkaErr != nil && !cause.Lasting:
-		return ToDo{"Kafka is unreachable", "walrelay doctor"}
 	case len(delays) > 0 && !cause.Lasting && (cause.Text == "" || snap.restartsForTopic()):
 		return delays[0]
-	case snap.OldestInFlight >= sampleInterval, len(snap.UnavailableTopics) > 0:
+	case snap.awaitsKafka(), len(snap.UnavailableTopics) > 0:
 		return ToDo{stallCause(snap, s), "walrelay doctor"}
 	case cause.Text != "":
 		return ToDo{cause.Text, cause.Remedy}
@@ -156,10 +155,8 @@ func (s *sample) lagCause(snap Snapshot) ToDo {
 			fmt.Sprintf("run walrelay status on the leader; if there is none, PostgreSQL's walsender (pid %d) hangs and holds the lock", s.Slot.ActivePID)}
 	case snap.lockedFor() >= sampleInterval:
 		return ToDo{"a lock keeps the relay from marking or deleting a published row", "walrelay doctor  # names the transaction"}
-	case snap.Progress.Counts.InFlight > 0:
+	case snap.Progress.Counts.InFlight > 0, snap.Progress.Counts.Unsettled > 0:
 		return ToDo{"the relay is working through a backlog", "walrelay status --watch  # shows whether the lag shrinks"}
-	case snap.Progress.Counts.Unsettled > 0:
-		return ToDo{"published rows have yet to be marked or deleted", "if the lag does not shrink, look for a transaction that has locked outbox rows"}
 	}
 
 	if silent := time.Since(snap.LastMessage); !snap.LastMessage.IsZero() && silent >= behindAfter {

@@ -30,6 +30,9 @@ type Progress struct {
 	Paused    bool // an operator has paused the whole relay
 	Drained   bool // a pooled table had no pending row at its last poll, and no other poll is due
 
+	LastContact     time.Time     // when PostgreSQL last answered a session; zero if it never has
+	ContactInterval time.Duration // how often the current session expects an answer; 0 if it expects none
+
 	// SessionError is why the last session ended, or nil if a later one made progress.
 	SessionError *Failure
 }
@@ -69,6 +72,7 @@ type Snapshot struct {
 	KeptRows     *replication.KeptRows // nil unless this relay is marking the rows that keep has published
 
 	KafkaErr          error     // why Kafka is unreachable
+	KafkaSince        time.Time // since when it has been reachable; zero if it is not
 	ThrottledSince    time.Time // zero unless Kafka is enforcing a quota
 	OldestInFlight    time.Duration
 	OldestQueued      time.Duration     // of the records that wait for their topic; a pooled table counts them as in flight

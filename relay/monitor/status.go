@@ -14,7 +14,7 @@ type Status struct {
 	Why           string     `json:"mode_because"`
 	Phase         string     `json:"phase"`
 	Since         time.Time  `json:"since"`                // of the phase, which each attempt to connect starts anew
-	DownSince     *time.Time `json:"down_since,omitempty"` // since when the relay has had no session; nil while it has one
+	DownSince     *time.Time `json:"down_since,omitempty"` // since when the relay has had no session, or a Silent one; otherwise nil
 	Ready         bool       `json:"ready"`
 	Reason        string     `json:"reason,omitempty"`
 	*Slot                    // nil if there is no slot
@@ -23,6 +23,11 @@ type Status struct {
 	InFlightBytes int64      `json:"in_flight_bytes"`
 	Unsettled     int        `json:"unsettled"`
 	LastMessage   time.Time  `json:"last_message"`
+
+	LastContact time.Time `json:"last_contact,omitzero"` // when PostgreSQL last answered on any connection
+	Silent      bool      `json:"silent,omitempty"`      // PostgreSQL does not answer, although the session has not ended yet
+	CatchingUp  bool      `json:"catching_up,omitempty"` // a backlog shrinks, or publishing has only just resumed
+	Outdated    bool      `json:"outdated,omitempty"`    // the figures as of Backlog.Counted should have been renewed by now
 
 	Flow
 	Backlog

@@ -10,6 +10,7 @@ const scoped = query.has("pipeline") || query.has("shard");
 let report; // the last answer of the relay
 let answeredAt; // by the browser's clock, which may differ from the relay's
 let live = true; // the last request was answered
+let absent = false; // the relay lacks the selected pipeline, as it does until it has found its tables after a restart
 
 // Formats
 
@@ -21,7 +22,7 @@ const ms = v => v >= 1000 ? fine.format(v / 1000) + " s" : number(v) + " ms";
 const pipelines = n => `${whole.format(n)} pipeline${n === 1 ? "" : "s"}`;
 const rowCount = n => `${whole.format(n)} row${n === 1 ? "" : "s"}`;
 const nameOf = s => [s.pipeline, s.shard && "shard " + s.shard].filter(Boolean).join(", ");
-const colorOf = (state, problem) => !problem ? "good" : ["failed", "not ready", "no leader", "lagging"].includes(state) ? "bad" : "warn";
+const colorOf = (state, problem) => !problem ? "good" : ["failed", "not ready", "no contact", "no leader", "lagging"].includes(state) ? "bad" : "warn";
 
 function size(n) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -112,9 +113,10 @@ function patchText(node, text) {
 // Messages
 
 const shownSQL = /\n {4}(\S.*;)(?:\n|$)/; // see postgres.ShowSQL
+const startTime = /(?<=since )\d{4}-\d\d-\d\dT[\d:]{8}Z/g;
 const shellCommand = /^((?:walrelay(?! needs )|kafka-\S+\.sh|ps|export) .*?)(?: {2}# (.*))?$/;
 
-const prose = text => text?.trim() && el("div", { class: "prose" }, text.trim());
+const prose = text => text?.trim() && el("div", { class: "prose" }, text.trim().replace(startTime, clock));
 const code = text => el("div", { "data-key": text }, el("code", {}, text));
 
 // message puts the SQL of a text into code boxes.
@@ -137,11 +139,12 @@ function describeError(e) {
   return `Error ${when}${e.server ? ", from " + e.server : ""}${e.over ? over : ""}: ${e.text}`;
 }
 
-// notes returns the problems of a pipeline.
+// notes returns the problems of a pipeline, except for those that the overview shows above its table.
 function notes(s) {
-  const all = (s.to_do || []).map(t => note(t.text, t.command));
-  if (!s.ready) all.unshift(note(s.reason, "", "bad"));
-  if (s.problem && !all.length && s.state !== "recent error") return [note(s.problem)];
+  const own = text => !s.shared?.includes(text);
+  const all = (s.to_do || []).filter(t => own(t.text)).map(t => note(t.text, t.command));
+  if (!s.ready && own(s.reason)) all.unshift(note(s.reason, "", "bad"));
+  if (s.problem && !all.length && !s.shared && s.state !== "recent error") return [note(s.problem)];
 
   const error = s.last_error;
   if (s.ready && error && since(error.at) <= 60) all.push(note(describeError(error), "", error.over ? "over" : ""));
@@ -156,8 +159,9 @@ function pipelineRow(p) {
   const standby = p.phase === "standby";
   const link = el("a", { href: "?" + new URLSearchParams({ pipeline: p.pipeline || "", shard: parseInt(p.shard) || "" }) }, nameOf(p));
   const summarized = p.state === "topic paused" && !report.summary.names; // the note above the table has the command
-  const detail = p.problem && !summarized ? notes(p) : [el("div", { class: "soft" }, `${p.database} · ${p.table}`)];
-  const outdated = (standby || !p.ready) && since(p.counted_at) >= 10; // a standby seldom checks a pooled table
+  const detail = p.problem && !summarized ? notes(p) : [];
+  if (!detail.length) detail.push(el("div", { class: "soft" }, `${p.database} · ${p.table}`));
+  const outdated = (standby || !p.ready || p.outdated) && since(p.counted_at) >= 10; // a standby seldom checks a pooled table
   if (p.counted_at && outdated) detail.push(el("div", { class: "soft" }, "checked " + ago(p.counted_at)));
 
   const figures = [
@@ -186,8 +190,11 @@ function showOverview(s) {
   showHeader(pipelines(sum.total), sum.problems ? `${whole.format(sum.problems)} with a problem` : "no problems", colorOf(sum.states[0]?.state, sum.problems));
 
   // Each name of RELAY_PIPELINES needs a command of its own, which its row shows.
-  update($("notes"), ...Object.entries(sum.paused_topics || {}).map(([topic, n]) =>
-    note(`Topic ${topic} is paused in ${pipelines(n)}`, sum.names ? "" : "walrelay resume --topic " + topic)));
+  const pausedTopics = Object.entries(sum.paused_topics || {}).map(([topic, n]) =>
+    note(`Topic ${topic} is paused in ${pipelines(n)}`, sum.names ? "" : "walrelay resume --topic " + topic));
+  const shared = (sum.shared || []).map(c =>
+    note(`In ${pipelines(c.count)}${c.example ? ", such as " + c.example : ""}: ${c.text}`, c.command, c.command ? "" : "bad"));
+  update($("notes"), ...shared, ...pausedTopics);
   update($("states"), ...sum.states.map(c =>
     el("button", { "data-key": c.state, value: c.state, class: colorOf(c.state, c.problem), "aria-pressed": $("filter").value === c.state },
       `${live ? "" : "was: "}${whole.format(c.count)} ${c.state}`)));
@@ -230,39 +237,41 @@ function plot(history, current, format) {
   ];
 }
 
-function tile({ title, value, format, missing = "unknown", sub, history, bad }) {
+function tile({ title, value, format, missing = "unknown", sub, history, bad, pooled }) {
   return el("div", { class: "tile" },
     el("h2", {}, title),
     el("div", { class: bad ? "big bad" : "big" }, known(value) ? format(value) : missing),
     el("div", { class: "sub" }, sub),
-    ...plot(history, value, format));
+    ...(pooled ? [] : plot(history, value, format))); // a pooled table has no history
 }
 
 function tiles(s) {
   const slotKnown = Boolean(s.wal_status) && (known(s.counted_at) || s.phase === "streaming");
   const missing = known(s.slot) || !known(s.counted_at) ? "unknown" : "no slot";
   const diskAtRisk = ["lost", "unreserved"].includes(s.wal_status) || (s.to_do || []).some(t => t.text.includes("disk is at risk"));
-  const outdated = since(s.counted_at) > since(s.down_since) && "as of " + clock(s.counted_at); // measured before the outage
+  const beforeOutage = since(s.counted_at) > since(s.down_since);
+  const outdated = (s.outdated || beforeOutage) && (live ? "checked " + ago(s.counted_at) : "as of " + clock(s.counted_at));
+  const oldest = (s.pending || s.oldest_seconds) && "oldest: " + span(s.oldest_seconds);
 
   return [
-    tile({
+    {
       title: "Events per second", value: s.events_per_second, format: number, missing: "–", history: s.history.events_per_second,
       sub: whole.format(s.published) + " published since startup",
-    }),
-    tile({
+    },
+    {
       title: "Pending rows", value: s.pending, format: whole.format, history: s.history.pending, bad: s.oldest_seconds > 60,
-      sub: s.pending || s.oldest_seconds ? "oldest: " + span(s.oldest_seconds) : outdated,
-    }),
-    tile({
+      sub: [oldest, outdated].filter(Boolean).join(", "),
+    },
+    {
       title: "Slot lag", value: slotKnown && s.confirmed_flush_lsn !== "0/0" ? s.slot_lag_bytes : null, format: size, missing,
       history: s.history.slot_lag_bytes, bad: s.slot_lag_seconds > 60,
       sub: slotKnown && (outdated || (s.slot_lag_seconds >= 1 ? "lagging for " + span(s.slot_lag_seconds) : "confirmed " + s.confirmed_flush_lsn)),
-    }),
-    tile({
+    },
+    {
       title: "Retained WAL", value: slotKnown ? s.slot_retained_bytes : null, format: size, missing, history: s.history.slot_retained_bytes, bad: diskAtRisk,
       sub: slotKnown && (diskAtRisk && s.wal_status !== "lost" ? "disk at risk" : outdated || limitText(s)),
-    }),
-  ];
+    },
+  ].map(figure => tile({ ...figure, pooled: s.pooled }));
 }
 
 function limitText(s) {
@@ -284,17 +293,18 @@ function showFacts(table, rows) {
 }
 
 function modeText(s) {
-  const mode = s.mode && s.mode !== s.phase ? (s.mode === "wal" ? "write-ahead log" : s.mode) + ", " : "";
-  if (!live) return `Last known state: ${mode}${s.phase}`;
+  const standby = s.phase === "standby"; // it does not know the leader's mode
+  const why = standby ? s.led !== false && "another relay is the leader" : s.mode_because;
+  const mode = s.mode && s.mode !== s.phase && !standby ? (s.mode === "wal" ? "write-ahead log" : s.mode) + ", " : "";
+  if (!live || s.silent) return `Last known state: ${mode}${s.phase}`;
   if (!s.phase) return "";
-  return `${mode}${s.phase} for ${span(since(s.down_since || s.since))}${s.mode_because ? " · " + s.mode_because : ""}`;
+  return `${mode}${s.phase} for ${span(since(s.down_since || s.since))}${why ? " · " + why : ""}`;
 }
 
 function showPipeline(s) {
   const unrecorded = s.pooled && "not recorded for pooled tables";
   const topics = s.topics || [];
   const settings = [...(s.settings || [])].sort((a, b) => Boolean(a.default) - Boolean(b.default));
-  const lastContact = since(s.counted_at) < since(s.last_message) ? s.counted_at : s.last_message;
   const reasonOf = group => ({ behind: "blocked by an earlier row", paused: "topic paused" })[group.reason] || "cannot be published: " + group.code;
 
   const target = `${nameOf(s) ? nameOf(s) + ": " : ""}${s.database} · ${s.table}`;
@@ -315,7 +325,7 @@ function showPipeline(s) {
     ["In flight", `${whole.format(s.in_flight)} awaiting Kafka's acknowledgement, ${whole.format(s.unsettled)} to be marked or deleted`],
     s.polling_interval &&
       ["Polling", `every ${s.polling_interval}${s.woken_by_notify ? ", and on NOTIFY" : ""}${s.woken_by_wal ? ", and when the WAL shows an insert" : ""}`],
-    ["PostgreSQL", "last contact " + ago(lastContact)],
+    ["PostgreSQL", "last contact " + ago(s.last_contact)],
     ["Last error", ...message(s.last_error ? describeError(s.last_error) : "none")],
   ]);
   showFacts($("settings"), settings.map(v => [v.name, v.value + (v.default ? " (default)" : "")]));
@@ -328,7 +338,7 @@ function showPipeline(s) {
 // showHeader sets the state, which is a live region, and the title of the tab.
 function showHeader(target, state, color) {
   if (!live) {
-    state = "unreachable";
+    state = absent ? "not found" : "unreachable";
     color = "bad";
   }
 
@@ -342,13 +352,15 @@ function showHeader(target, state, color) {
 function show() {
   document.body.classList.toggle("stale", !live);
   $("banner").hidden = live;
+  $("all").hidden = !scoped;
+  const failure = absent ? "The relay has no such pipeline, or has not found it yet." : "The relay is not responding.";
   if (!report) {
-    update($("banner"), "The relay is not responding. It has not answered since this page was loaded.");
+    update($("banner"), absent ? failure : failure + " It has not answered since this page was loaded.");
     return showHeader("");
   }
 
   const silence = span((Date.now() - answeredAt) / 1000);
-  update($("banner"), !live && `The relay is not responding. This page shows its last answer, of ${clock(report.now)} (${silence} ago).`);
+  update($("banner"), !live && `${failure} This page shows its last answer, of ${clock(report.now)} (${silence} ago).`);
   update($("age"), `version ${report.version} · as of ${clock(report.now)}`);
 
   const overview = Boolean(report.pipelines);
@@ -356,7 +368,6 @@ function show() {
   $("overview").hidden = !overview;
   $("detail").hidden = overview;
   $("mode").hidden = overview;
-  $("all").hidden = !scoped;
   (overview ? showOverview : showPipeline)(report);
 }
 
@@ -369,10 +380,11 @@ let latest = 0;
 
 // load returns the status, or null unless the relay itself has answered. A gateway can answer in its place, also with JSON.
 async function load() {
+  absent = false;
   try {
     const response = await fetch("status.json?" + new URLSearchParams([...query, ["limit", limit]]), { cache: "no-store", signal: AbortSignal.timeout(3000) });
     const body = await response.text();
-    if (scoped && body.trim() === "no such pipeline") location.replace("./");
+    absent = body.trim() === "no such pipeline";
 
     const s = JSON.parse(body);
     return response.ok && s.now && s.pid ? s : null;

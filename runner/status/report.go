@@ -19,6 +19,10 @@ type Report struct {
 	State    string `json:"state,omitempty"`   // see Classify
 	Problem  string `json:"problem,omitempty"` // one line; empty if the pipeline is healthy
 	Pooled   bool   `json:"pooled,omitempty"`  // the table has no history, latency or topics
+
+	// Shared has the texts of the reason and the actions that Summary.Shared covers.
+	Shared []string `json:"shared,omitempty"`
+
 	relay.Status
 	Database string   `json:"database"`
 	Server   string   `json:"database_server"`            // the first host:port, as the relay addresses it

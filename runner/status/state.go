@@ -8,15 +8,19 @@ import (
 	"time"
 
 	"walrelay/postgres/settle"
+	"walrelay/relay/monitor"
 )
 
 // The values of Report.State besides the phases of a relay.
 const (
 	stateFailed      = "failed"
 	stateNotReady    = "not ready"
+	stateNoContact   = "no contact"
 	stateNoLeader    = "no leader"
 	statePaused      = "paused"
 	StateLagging     = "lagging"
+	stateOutdated    = "outdated"
+	stateCatchingUp  = "catching up"
 	stateNeedsAction = "needs action"
 	stateRecentError = "recent error"
 	StateTopicPaused = "topic paused"
@@ -24,7 +28,10 @@ const (
 )
 
 // problemStates are the states that come with a problem, most urgent first.
-var problemStates = []string{stateFailed, stateNotReady, stateNoLeader, StateLagging, stateNeedsAction, stateRecentError, statePaused, StateTopicPaused}
+var problemStates = []string{
+	stateFailed, stateNotReady, stateNoContact, stateNoLeader, StateLagging, stateOutdated, stateCatchingUp, stateNeedsAction, stateRecentError,
+	statePaused, StateTopicPaused,
+}
 
 const (
 	lagLimit    = time.Minute     // a pipeline with an older pending row is lagging
@@ -35,18 +42,8 @@ const (
 // Classify sets State and Problem. It judges the table and not only this process, because a standby is
 // ready even if nothing publishes its table.
 func (r *Report) Classify(now time.Time) {
-	var problems []string
-
-	// A report from PostgreSQL has no process and no phase, so it is never ready.
-	unready := !r.Ready && (r.PID != 0 || r.Phase != "" || r.Counted == nil)
-	if unready {
-		problems = append(problems, r.Reason)
-	}
-
-	for _, t := range r.ToDo {
-		problems = append(problems, t.Text+" → "+t.Command)
-	}
-
+	problems := describe(r.causes())
+	unready := r.unready()
 	recentError := r.Last != nil && now.Sub(r.Last.At) < errorNotice
 	if recentError && !unready {
 		problems = append(problems, r.Last.Describe("Error at "+r.Last.At.UTC().Format(time.RFC3339)))
@@ -58,12 +55,17 @@ func (r *Report) Classify(now time.Time) {
 		r.State = stateFailed
 	case unready:
 		r.State = stateNotReady
-	case r.Paused != nil || r.Phase == "paused":
+	case r.Silent:
+		r.State = stateNoContact
+	case r.paused():
 		r.State = statePaused
 		problems = orElse(problems, "Nothing is published until the pipeline is resumed")
 	case r.HasLeader != nil && !*r.HasLeader:
 		r.State = stateNoLeader
 		problems = orElse(problems, "No relay is active: nothing is published")
+	case r.CatchingUp:
+		r.State = stateCatchingUp
+		problems = slices.Insert(problems, 0, "The relay is catching up on a backlog")
 	case r.measuredLag(now) > lagLimit:
 		r.State = StateLagging
 		text := "The oldest row has been pending for " + DurationText(r.Lag())
@@ -74,6 +76,9 @@ func (r *Report) Classify(now time.Time) {
 	case r.SlotLag() > lagLimit:
 		r.State = StateLagging
 		problems = orElse(problems, "The slot has been lagging for "+DurationText(r.SlotLag()))
+	case r.Outdated && r.Counted != nil:
+		r.State = stateOutdated
+		problems = slices.Insert(problems, 0, "The backlog was last checked "+DurationText(now.Sub(*r.Counted))+" ago")
 	case len(r.ToDo) > len(r.PausedTopics): // each paused topic has one entry
 		r.State = stateNeedsAction
 	case recentError:
@@ -88,6 +93,29 @@ func (r *Report) Classify(now time.Time) {
 
 	r.Problem = oneLine.Replace(strings.Join(problems, "; "))
 }
+
+// unready is false for a report from PostgreSQL, which has no process and no phase, and so is never ready.
+func (r *Report) unready() bool { return !r.Ready && (r.PID != 0 || r.Phase != "" || r.Counted == nil) }
+
+func (r *Report) paused() bool { return r.Paused != nil || r.Phase == "paused" }
+
+// causes returns the reason why the relay is not ready, which has no command, and its actions.
+func (r *Report) causes() (all []monitor.ToDo) {
+	if r.unready() {
+		all = append(all, monitor.ToDo{Text: r.Reason})
+	}
+	return append(all, r.ToDo...)
+}
+
+func describe(causes []monitor.ToDo) (texts []string) {
+	for _, c := range causes {
+		texts = append(texts, strings.TrimSuffix(c.Text+" → "+c.Command, " → "))
+	}
+	return texts
+}
+
+// Lagging reports whether events or the slot lag by more than a minute.
+func (r *Report) Lagging(now time.Time) bool { return max(r.measuredLag(now), r.SlotLag()) > lagLimit }
 
 // oneLine preserves other spaces, which may be part of a name in a command.
 var oneLine = strings.NewReplacer(":\n  ", ": ", "\n  ", "; ", "\n", " ")

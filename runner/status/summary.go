@@ -26,6 +26,7 @@ type Summary struct {
 	Polled   map[string]int `json:"polled,omitempty"`        // pipelines that cannot stream, by reason
 	Paused   map[string]int `json:"paused_topics,omitempty"` // pipelines in which a topic is paused, by topic
 	Names    []string       `json:"names,omitempty"`         // the names in RELAY_PIPELINES
+	Shared   []SharedCause  `json:"shared,omitempty"`
 }
 
 // StateCount is the number of pipelines in one state.
@@ -57,6 +58,7 @@ func NewOverview(info ProcessInfo, reports []Report, v View, now time.Time) Repo
 		}
 	}
 
+	summary.Shared = shareCauses(reports)
 	summary.Matching = len(listed)
 	slices.SortFunc(summary.States, func(a, b StateCount) int {
 		return cmp.Or(cmp.Compare(stateRank(a.State), stateRank(b.State)), cmp.Compare(a.State, b.State))
@@ -117,7 +119,12 @@ func (r *Report) PollingReason() string {
 
 // matches takes a filter in lower case.
 func (r *Report) matches(filter string) bool {
-	return slices.ContainsFunc([]string{r.Name(), r.Database, r.Table, r.State, r.Problem}, func(text string) bool {
+	texts := []string{r.Name(), r.Database, r.Table}
+	if filter != statePaused || r.paused() { // a paused topic is another state
+		texts = append(texts, r.State, r.Problem)
+	}
+
+	return slices.ContainsFunc(texts, func(text string) bool {
 		return strings.Contains(strings.ToLower(text), filter)
 	})
 }

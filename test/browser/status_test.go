@@ -28,7 +28,7 @@ func streaming(changes ...func(*status.Report)) status.Report {
 	s := status.Report{
 		Database:    "shop",
 		ProcessInfo: status.ProcessInfo{Version: "test", PID: 1},
-		Status:      relay.Status{Now: now, Mode: "wal", Phase: "streaming", Since: now.Add(-9 * time.Second), LastMessage: now, Ready: true},
+		Status:      relay.Status{Now: now, Mode: "wal", Phase: "streaming", Since: now.Add(-9 * time.Second), LastContact: now, Ready: true},
 	}
 	s.Table = "public.outbox"
 	for _, change := range changes {
@@ -155,4 +155,45 @@ func TestCountOfDeadLettersHasAUnit(t *testing.T) {
 	}))
 	b.await("1 row\t2 min")
 	b.expect("document.documentElement.scrollWidth <= innerWidth", "true")
+}
+
+func TestSilentOutageIsNotGreen(t *testing.T) {
+	b := open(t, desktop, streaming(toDo(monitor.ToDo{Text: "PostgreSQL has not responded for 12s", Command: "walrelay doctor"}), func(s *status.Report) {
+		s.Phase = "standby"
+		s.Silent = true
+		s.Outdated = true
+		s.LastContact = now.Add(-12 * time.Second)
+		s.Counted = new(now.Add(-14 * time.Second))
+		s.Pending = new(int64(0))
+	}))
+	b.await("no contact", "Last known state: standby", "checked 14 s ago", "last contact 12 s ago")
+	b.expect(`document.getElementById("state").className`, "bad")
+}
+
+func TestTenantsShareOneCommand(t *testing.T) {
+	since := now.UTC().Format(time.RFC3339)
+	paused := func(name string) status.Report {
+		return streaming(named(name), toDo(monitor.ToDo{Text: "Paused since " + since, Command: "walrelay --pipeline " + name + " resume"}))
+	}
+
+	b := open(t, desktop, overview(paused("a.outbox"), paused("b.outbox")))
+	if shown := b.await("In 2 pipelines: Paused since " + b.eval(`new Date("`+since+`").toLocaleTimeString()`)); strings.Count(shown, "Paused") != 1 {
+		t.Errorf("the cause is repeated:\n%s", shown)
+	}
+	b.expectCode("walrelay resume")
+}
+
+func TestPageOfATenant(t *testing.T) {
+	wait := monitor.ToDo{Text: "To end the wait, restore ROUTER_TOPIC; if the change is intended, run", Command: "walrelay accept"}
+	b := open(t, desktop, streaming(named("a.outbox"), toDo(wait), func(s *status.Report) { s.Pooled = true; s.Rate = new(0.0) }))
+	b.eval(`location.search = "pipeline=a.outbox"`)
+
+	shown := b.await("all pipelines", wait.Command)
+	if remedy := strings.Index(shown, "restore ROUTER_TOPIC"); remedy < 0 || remedy > strings.Index(shown, wait.Command) || strings.Contains(shown, "max 0") {
+		t.Errorf("want the fix before the command, and no graph without a history:\n%s", shown)
+	}
+
+	b.fault.Store(&answer{404, "no such pipeline\n"}) // the relay has restarted
+	b.await("has not found it yet")
+	b.expect("location.search", "?pipeline=a.outbox")
 }

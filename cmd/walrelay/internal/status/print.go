@@ -22,18 +22,24 @@ func printReport(w io.Writer, s status.Report, note string, now time.Time) {
 		printer.Paragraph(w, "", note)
 	} else {
 		state := "ready"
+		lagging := s.State == status.StateLagging || (s.CatchingUp && s.Lagging(now))
 		switch {
 		case !s.Ready:
 			state = "NOT READY: " + s.Reason
-		case s.State == status.StateLagging && s.Phase == "standby":
+		case s.Silent:
+			state = "ready, but NO CONTACT with PostgreSQL"
+		case lagging && s.Phase == "standby":
 			state = "ready as a standby, but the leader is LAGGING"
-		case s.State == status.StateLagging:
+		case lagging:
 			state = "ready, but LAGGING"
+		}
+		if s.CatchingUp {
+			state += " (catching up)"
 		}
 
 		out.Line("relay", "%s", state)
 		activity := s.Phase
-		if s.Mode != s.Phase {
+		if s.Mode != s.Phase && s.Phase != "standby" { // a standby does not know the leader's mode
 			activity = s.Mode + ", " + s.Phase
 		}
 
@@ -43,7 +49,7 @@ func printReport(w io.Writer, s status.Report, note string, now time.Time) {
 		}
 
 		since := s.Since
-		if s.DownSince != nil {
+		if s.DownSince != nil && !s.Silent {
 			since = *s.DownSince
 		}
 
@@ -90,8 +96,12 @@ func printReport(w io.Writer, s status.Report, note string, now time.Time) {
 		out.Line("backlog", "%s, the oldest for %s", countGrouped(*s.Pending, "row"), status.DurationText(time.Duration(*s.Oldest*float64(time.Second))))
 	}
 
-	if s.Pending != nil && s.Counted != nil && s.DownSince != nil && s.Counted.Before(*s.DownSince) {
+	switch {
+	case s.Pending == nil, s.Counted == nil:
+	case s.DownSince != nil && s.Counted.Before(*s.DownSince):
 		out.Line("", "(counted %s ago, before the outage)", status.DurationText(now.Sub(*s.Counted)))
+	case s.Outdated:
+		out.Line("", "(counted %s ago)", status.DurationText(now.Sub(*s.Counted)))
 	}
 
 	if s.Slot != nil {

@@ -46,6 +46,19 @@ func printOverview(w io.Writer, s status.Report, note string, width int, now tim
 			topic, countGrouped(int64(s.Summary.Paused[topic]), "pipeline"), resume, printer.ShellWord(topic)))
 	}
 
+	for _, cause := range s.Summary.Shared {
+		out := printer.FieldWriter{W: w}
+		which := countGrouped(int64(cause.Count), "pipeline")
+		if cause.Example != "" {
+			which += ", such as " + cause.Example
+		}
+
+		out.Line("problem", "In %s: %s", which, cause.Text)
+		if cause.Command != "" {
+			out.Advice(cause.Command)
+		}
+	}
+
 	fmt.Fprintln(w)
 	switch omitted := s.Summary.Matching - len(s.Pipelines); {
 	case s.Summary.Total == 0:
@@ -77,11 +90,11 @@ func printPipelines(w io.Writer, all []status.Report, width int, now time.Time) 
 			backlog = countGrouped(*s.Pending, "row")
 		}
 
-		detail := cmp.Or(s.Problem, s.Database+" "+s.Table)
+		detail := cmp.Or(s.OwnProblem(), s.Database+" "+s.Table)
 		if s.State == status.StateTopicPaused { // the summary has the topic
 			detail = s.Database + " " + s.Table
 		}
-		if s.Phase == "standby" && s.Counted != nil && now.Sub(*s.Counted) >= staleCount {
+		if (s.Phase == "standby" || s.Outdated) && s.Counted != nil && now.Sub(*s.Counted) >= staleCount {
 			detail += " (checked " + status.DurationText(now.Sub(*s.Counted)) + " ago)"
 		}
 		lines = append(lines, [4]string{printer.Escape(s.Name()), printer.Escape(s.State), backlog, printer.Escape(detail)})

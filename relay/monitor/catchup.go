@@ -1,0 +1,94 @@
+package monitor
+
+import "time"
+
+const (
+	// catchUpGrace is how long a relay counts as catching up after it has resumed, or after its backlog was seen to
+	// shrink. The slot and the table are each read every 5 s, so that it takes this long to see progress.
+	catchUpGrace = 15 * time.Second
+
+	// reconnectGrace is how long the Kafka client may take to resend its records after an outage.
+	reconnectGrace = 10 * time.Second
+)
+
+// behindBy returns the age of the backlog, or 0 if it is ordinary traffic.
+func (s *sample) behindBy() (age time.Duration) {
+	if s.Pending > 0 && s.Oldest >= sampleInterval {
+		age = s.Oldest
+	}
+	if s.SlotLag != nil && s.SlotLag.needsCause() {
+		age = max(age, s.SlotLag.Unconfirmed)
+	}
+	return age
+}
+
+// gainedAt returns when the samples last showed that a backlog shrinks, or that a pause, an outage or the lack of
+// a leader has ended. It is zero if that was before the present backlog.
+func (s *sample) gainedAt(previous *sample) time.Time {
+	fewerRows := s.sized() && previous.sized() && s.Pending < previous.Pending
+	lessWAL := s.SlotLag != nil && previous.SlotLag != nil && s.Slot.lag() < previous.Slot.lag()
+	wasStopped := !previous.At.IsZero() && !previous.published()
+
+	switch {
+	case !s.published():
+		return time.Time{}
+	case wasStopped, s.AfterOutage:
+		return s.At
+	case previous.behindBy() == 0:
+		return time.Time{}
+	case fewerRows, lessWAL:
+		return s.At
+	}
+	return previous.GainedAt
+}
+
+// published reports whether the outbox has a leader that is not paused.
+func (s *sample) published() bool { return s.HasLeader && s.Paused.Since.IsZero() }
+
+// catchingUp reports whether there is a backlog that shrinks or has only just begun to be published, and no obstacle was seen.
+func (s *sample) catchingUp(snap Snapshot) bool {
+	if s.behindBy() == 0 || !s.published() || s.obstructed(snap) {
+		return false
+	}
+	if time.Since(s.GainedAt) < catchUpGrace+s.Pause+s.Took {
+		return true
+	}
+
+	resumed := lastOf(snap.Progress.Since, snap.KafkaSince)
+	inherited := time.Since(resumed) < catchUpGrace && s.At.Add(-s.behindBy()).Before(resumed)
+	cleared := s.Pending > 0 && snap.Progress.Published-s.Published >= s.Pending // since the sample
+	return snap.Progress.Leader && (inherited || cleared)
+}
+
+// obstructed reports whether the relay has seen something that keeps it from catching up.
+func (s *sample) obstructed(snap Snapshot) bool {
+	disconnected := snap.DownSince != nil || snap.SourceErr != nil || snap.KafkaErr != nil
+	topicWaits := len(snap.UnavailableTopics) > 0 || len(delayCauses(snap, s)) > 0
+	slotBlocked := s.SlotLag != nil && s.SlotLag.Cause.Lasting
+	return disconnected || topicWaits || slotBlocked || snap.awaitsKafka() || snap.lockedFor() >= sampleInterval
+}
+
+// awaitsKafka reports whether a record has waited long, and not merely for an outage that is over.
+func (s *Snapshot) awaitsKafka() bool {
+	return s.OldestInFlight >= sampleInterval && time.Since(s.KafkaSince) >= reconnectGrace
+}
+
+// updated returns the sample with what the relay has learned since about the advisory lock and the pause.
+func (s sample) updated(snap Snapshot) *sample {
+	p := snap.Progress
+	holdsLock := p.Leader || snap.Switching || snap.PausedSince != nil
+	foundHeld := snap.Standby && p.LastContact.After(s.At) && s.Sharding.mismatch == nil
+	if !s.HasLeader && (holdsLock || foundHeld) {
+		s.HasLeader = true
+		s.GainedAt = s.At
+	}
+
+	switch {
+	case snap.PausedSince != nil:
+		s.Paused.Since = *snap.PausedSince
+	case p.Leader && p.Since.After(s.At):
+		s.Paused.Since = time.Time{}
+	}
+
+	return &s
+}
