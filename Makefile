@@ -2,7 +2,7 @@
 
 SHELL    := /bin/sh
 GO       ?= go
-VERSION  := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
+VERSION  := $(shell git describe --tags --match 'v[0-9]*' --always --dirty 2>/dev/null)
 LDFLAGS  := -s -w -X main.version=$(VERSION)
 ARGS     ?=
 

@@ -24,7 +24,7 @@ type Record struct {
 	Unsettled []Pending
 
 	// Ahead lists published rows after Position, settled or not. The stream will deliver them
-	// again. Up to 616fde41, it could include a row that had only a dead letter when the stream replayed it.
+	// again. Up to 0.8.0, it could include a row that had only a dead letter when the stream replayed it.
 	Ahead []Pending
 
 	// Server is not a row: it encodes the start time, in Unix microseconds, of the PostgreSQL

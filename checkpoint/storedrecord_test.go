@@ -8,7 +8,7 @@ import (
 	"walrelay/outbox"
 )
 
-// The bytes are those that release 6a666abb writes. It can include a witness row, which readers now skip.
+// The bytes are those that release 0.15.0 writes. It can include a witness row, which readers now skip.
 func TestStoredRecords(t *testing.T) {
 	position := Point{End: 0x1_0000_0100, Part: Part{Final: 0x1_0000_0100, Rows: 3}}
 	server := Row{RowID: 1_800_000_000_000_000}

@@ -166,7 +166,7 @@ func (e ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 		}
 	}
 
-	// A checkpoint record of release 616fde41 or earlier can list streamed rows that were never published, and only have a
+	// A checkpoint record of release 0.8.0 or earlier can list streamed rows that were never published, and only have a
 	// waiting dead letter. Such a dead letter must stay open. Streamed rows have an XID, and those of a poll or a retry have none.
 	fromTables := slices.DeleteFunc(slices.Clone(s.Unsettled), func(row checkpoint.Pending) bool { return row.XID != 0 })
 	if err := deadletter.For(o).MarkPublished(ctx, conn, info, fromTables); err != nil {

@@ -15,7 +15,7 @@ type serverID struct {
 	StatsReset string `json:"stats_reset,omitempty"`
 }
 
-// differs ignores an unknown StatsReset, which the receipts of release 7b0a546a lack.
+// differs ignores an unknown StatsReset, which the receipts of release 0.17.0 lack.
 func (id serverID) differs(other serverID) bool {
 	known := id.StatsReset != "" && other.StatsReset != ""
 	return id.Server != other.Server || (known && id.StatsReset != other.StatsReset)

@@ -239,7 +239,7 @@ func testEmitSlot(t *testing.T, server *harness.Server) {
 		t.Errorf("the slot has %d messages, want 1", len(got))
 	}
 
-	// Release c500494d records its prefix only with its progress.
+	// Release 0.4.0 records its prefix only with its progress.
 	exec(t, conn, `update walrelay_state set shard = `+staterow.Progress+`, snapshot = '2-A 0 `+o.Slot+` walrelay'`)
 	refuses(t, conn, emit, "55000", noRelay)
 	exec(t, conn, `update walrelay_state set snapshot = snapshot || ' messages:shop.events'`)

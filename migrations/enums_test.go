@@ -23,7 +23,7 @@ const (
 	insertEnums = `insert into outbox_dead_letter (id, status, "it's 100%", letter_reason) values (1, 'NEW', '{"a b",NULL}', 'poison')`
 )
 
-// createWithEnums creates the dead-letter table as release 08b23232 does.
+// createWithEnums creates the dead-letter table as release 0.10.0 does.
 func createWithEnums(t *testing.T, conn *pgx.Conn, o Options) {
 	t.Helper()
 	for _, name := range []string{"0005_dead_letter.sql", "0006_dead_letter_any_row.sql", "0007_dead_letter_indexes.sql"} {

@@ -13,7 +13,7 @@ import (
 	"walrelay/postgres/searchpath"
 )
 
-// relaxedHeadersCheck is the constraint of a new table, as a format string. Releases up to 271a17e5 created a strict one,
+// relaxedHeadersCheck is the constraint of a new table, as a format string. Releases up to 0.7.0 created a strict one,
 // which rejects the null and [] that ORMs and PHP write for no headers.
 const relaxedHeadersCheck = "check (jsonb_typeof(%[1]s) = 'object' or %[1]s in ('null', '[]'))"
 

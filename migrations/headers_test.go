@@ -32,7 +32,7 @@ func expectRelaxedCheck(t *testing.T, conn *pgx.Conn, o Options) {
 	}
 }
 
-// applyReleasedTable creates the table as releases up to 271a17e5 did.
+// applyReleasedTable creates the table as releases up to 0.7.0 did.
 func applyReleasedTable(t *testing.T, conn *pgx.Conn, o Options) {
 	t.Helper()
 	m := loadReleased(t, map[bool]string{false: plainFile, true: partitionedFile}[o.Partitioned], o)

@@ -61,7 +61,7 @@ func TestLongQueueDoesNotSlowDownTheInbox(t *testing.T) {
 	})
 }
 
-// installHashIndexInbox installs the inbox of ecf6d22a, the last release that had a hash index on the key.
+// installHashIndexInbox installs the inbox of 0.9.0, the last release that had a hash index on the key.
 func installHashIndexInbox(t *testing.T, conn *pgx.Conn) {
 	t.Helper()
 	source, err := os.ReadFile("testdata/ecf6d22a/inbox.sql")

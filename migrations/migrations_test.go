@@ -32,7 +32,7 @@ func defaults(t testing.TB) Options {
 func TestReleasedFilesAreUnchanged(t *testing.T) {
 	checksums := map[string]string{
 		"append.sql":      "6bbef880d115463b96ac4ef6db97c4e03750f9736a87a9748bb6b2af7dca383b",
-		"inbox.sql":       "8af90e5fcc7bb19d8b2d389ae13d8b64beeaac009f725b3f70938587cd82a7f1", // as release 7b0a546a prints it
+		"inbox.sql":       "8af90e5fcc7bb19d8b2d389ae13d8b64beeaac009f725b3f70938587cd82a7f1", // as release 0.17.0 prints it
 		"inbox_first.sql": "2b0174bbac9c8aad14d0380c3a83536049d170779bee776bedf2364d6ea39424",
 	}
 

@@ -12,7 +12,7 @@ import (
 	"walrelay/postgres"
 )
 
-// unsafeBody matches the bodies that the releases up to c500494d generated. They declare a variable of
+// unsafeBody matches the bodies that the releases up to 0.4.0 generated. They declare a variable of
 // an unqualified type, and those with an anyelement argument also cast it as their owner. The first
 // release's inbox does neither. The second half tells our functions from others of the same name.
 const unsafeBody = `\n  (fault|problem|event_ref) text( :=|;).*errcode = '22023', message = `

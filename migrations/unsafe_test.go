@@ -13,7 +13,7 @@ import (
 	"walrelay/test/harness"
 )
 
-// installRelease installs the functions of release c500494d, as another migration tool would.
+// installRelease installs the functions of release 0.4.0, as another migration tool would.
 func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 	t.Helper()
 	read := func(name string) string {

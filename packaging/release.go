@@ -12,6 +12,8 @@ import (
 
 	"golang.org/x/mod/module"
 	"golang.org/x/mod/semver"
+
+	"walrelay/internal/version"
 )
 
 // dirty ends the version of a working tree with uncommitted changes.
@@ -19,7 +21,8 @@ const dirty = "+dirty"
 
 // release is the commit that is packaged.
 type release struct {
-	version string    // tag or Go pseudo-version, perhaps followed by dirty
+	version string    // of the packages: the tag, or else one that sorts by the commit's time, perhaps followed by dirty
+	printed string    // by the program
 	time    time.Time // commit time, used for every packaged file
 }
 
@@ -35,22 +38,23 @@ func describe() (release, error) {
 		return release{}, fmt.Errorf("read the time of commit %s: %w", hash, err)
 	}
 
-	r := release{time: at.UTC()}
-	const tags = "v[0-9]*.[0-9]*.[0-9]*"
-	r.version, err = output(".", "git", "describe", "--tags", "--exact-match", "--match", tags)
-	if err != nil {
-		older, _ := output(".", "git", "describe", "--tags", "--abbrev=0", "--match", tags) // a shallow clone has no tags
-		r.version = module.PseudoVersion("v0", older, r.time, hash[:12])
-	}
-
 	changed, err := output(".", "git", "status", "--porcelain")
 	if err != nil {
 		return release{}, err
 	}
+
+	r := release{time: at.UTC(), printed: version.Development(hash, changed != "")}
+	r.version = fmt.Sprintf("v%s.%s.g%s", version.Dev, r.time.Format(module.PseudoVersionTimestampFormat), hash[:12])
 	if changed != "" {
 		r.version += dirty
+		return r, nil
 	}
 
+	tag, err := output(".", "git", "describe", "--tags", "--exact-match", "--match", "v"+version.Number, "--match", "v"+version.Number+"-*")
+	if err == nil { // it fails for a commit without such a tag
+		r.version = tag
+		r.printed = tag
+	}
 	return r, nil
 }
 
@@ -59,6 +63,10 @@ func describeTag(tag string) (release, error) {
 	// Canonical removes a suffix such as +build, which the tag of an image cannot have.
 	if !semver.IsValid(tag) || semver.Canonical(tag) != tag {
 		return release{}, fmt.Errorf("tag %q is not a version such as v1.2.3 or v1.2.3-rc.1", tag)
+	}
+
+	if strings.TrimSuffix(tag, semver.Prerelease(tag)) != "v"+version.Number {
+		return release{}, fmt.Errorf("tag %s does not name the version of the source, %s: correct the tag or internal/version", tag, version.Number)
 	}
 
 	r, err := describe()
@@ -77,6 +85,7 @@ func describeTag(tag string) (release, error) {
 	}
 
 	r.version = tag
+	r.printed = tag
 	return r, nil
 }
 
@@ -95,7 +104,7 @@ func (r release) build(target, path string) error {
 		return err
 	}
 
-	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w -X main.version="+r.version, "-o", path, "./cmd/walrelay")
+	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w -X main.version="+r.printed, "-o", path, "./cmd/walrelay")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS="+system, "GOARCH="+arch)
 	return quiet(cmd)
 }

@@ -34,6 +34,7 @@ import (
 	"walrelay/cmd/walrelay/internal/slots"
 	"walrelay/cmd/walrelay/internal/status"
 	versioncmd "walrelay/cmd/walrelay/internal/version"
+	buildversion "walrelay/internal/version"
 )
 
 // version is set by the linker (Makefile, Dockerfile, packaging).
@@ -107,7 +108,7 @@ Exit codes:
 		SilenceErrors: true,
 	})
 
-	release := versioncmd.Resolve(version)
+	release := buildversion.Resolve(version)
 	addSection(root, "Everyday commands",
 		migrate.Command(), doctor.Command(), run.Command(release), status.Command(release), events.Command(), deadletters.Command(),
 		failedevents.Command(), config.Command())

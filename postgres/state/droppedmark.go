@@ -33,7 +33,7 @@ func DroppedMark(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info tabl
 	return ""
 }
 
-// pendingColumns returns the columns of the pending condition. Releases up to 616fde41 store none, so that of o is assumed.
+// pendingColumns returns the columns of the pending condition. Releases up to 0.8.0 store none, so that of o is assumed.
 func (s Selection) pendingColumns(o *table.Outbox) []string {
 	if s.Pending == "" {
 		s = Selection{Pending: cmp.Or(o.Pending, o.Columns.PublishedAt), MarkColumn: o.Columns.PublishedAt}

@@ -8,7 +8,7 @@ import (
 	"walrelay/checkpoint"
 )
 
-// Release 6a666abb stores these texts in row 0 if the table has shards or logical messages.
+// Release 0.15.0 stores these texts in row 0 if the table has shards or logical messages.
 func TestStoredFencesAreIgnored(t *testing.T) {
 	const (
 		shards   = "this table is sharded: upgrade walrelay, or run walrelay reshard 1"

@@ -11,12 +11,12 @@ import (
 	"walrelay/postgres/table"
 )
 
-// Releases up to 7abde496 store no table.Profile, but some of its values in other fields. This file converts between the two.
+// Releases up to 0.16.0 store no table.Profile, but some of its values in other fields. This file converts between the two.
 
 // Unrecorded stands for the value of a variable of which such a release has stored only the name.
 const Unrecorded = "(unrecorded)"
 
-// isNew reports whether 7abde496 takes a name in Origin.Variables for lost even while it is set.
+// isNew reports whether 0.16.0 takes a name in Origin.Variables for lost even while it is set.
 func isNew(name string) bool {
 	return name == "OUTBOX_PUBLISHED" || name == "KAFKA_TOPIC_CONFIG" || name == "ROUTER_SERVICE" || strings.HasPrefix(name, "RELAY_")
 }
@@ -29,7 +29,7 @@ func (r *Routing) byVariable() map[string]*string {
 	}
 }
 
-// Describe fills in the fields from which 7abde496 reads the settings of o, so that its gate works beside this release and after
+// Describe fills in the fields from which 0.16.0 reads the settings of o, so that its gate works beside this release and after
 // a rollback.
 func (l *Leaders) Describe(o *table.Outbox) {
 	own := o.Choices

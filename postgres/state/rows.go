@@ -69,7 +69,7 @@ func MovesInSQL(timeline string) string { return timeline + " >> 16" }
 // Process names one run of a relay. The name is random, after a prefix that the first release lacks.
 type Process string
 
-// Releases up to 6a666abb report a moved slot only if the last leader has this prefix.
+// Releases up to 0.15.0 report a moved slot only if the last leader has this prefix.
 const processPrefix = "2-"
 
 // NewProcess returns a unique name.
@@ -236,7 +236,7 @@ type PublicationRecord struct {
 	TableSince pglogrepl.LSN `json:"table_since"`
 }
 
-// Releases up to 6a666abb store these texts in row 0: the keys among the paused topics, and messagesFence after the
+// Releases up to 0.15.0 store these texts in row 0: the keys among the paused topics, and messagesFence after the
 // snapshot. They are no longer written, and readers must ignore them.
 const (
 	fenceKey         = "/shards"
@@ -327,7 +327,7 @@ type Routing struct {
 	Registry     bool   `json:"registry,omitempty"`
 }
 
-// Origin records where the last leader ran. Lists are sorted and comma-separated. Releases up to 6a666abb store none.
+// Origin records where the last leader ran. Lists are sorted and comma-separated. Releases up to 0.15.0 store none.
 type Origin struct {
 	Brokers  string `json:"brokers"`
 	Hosts    string `json:"hosts"` // of DATABASE_URL, without ports
@@ -342,7 +342,7 @@ type Origin struct {
 	TopicColumns string `json:"topic_columns"`
 }
 
-// Changes records the deliberate changes of the settings, by the server's clock. Releases up to 6a666abb store none.
+// Changes records the deliberate changes of the settings, by the server's clock. Releases up to 0.15.0 store none.
 type Changes struct {
 	Topics    time.Time `json:"topics,omitzero"`     // when a leader last began with other topics or another format
 	Accepted  time.Time `json:"accepted,omitzero"`   // when walrelay accept last stored settings
@@ -362,19 +362,19 @@ type Record struct {
 // owners is stored with the Settings. A release leaves the fields that it does not know in place, and replaces only the name of
 // the last leader. Each group of fields therefore has a copy of that name, and counts only while the two are equal.
 type owners struct {
-	RoutingOwner Process `json:"routing_of,omitempty"` // releases up to 83c59149 do not write it
-	OriginOwner  Process `json:"origin_of,omitempty"`  // up to 6a666abb; also for Record.Leader
-	CurrentOwner Process `json:"current_of,omitempty"` // up to 7abde496
+	RoutingOwner Process `json:"routing_of,omitempty"` // releases up to 0.14.0 do not write it
+	OriginOwner  Process `json:"origin_of,omitempty"`  // up to 0.15.0; also for Record.Leader
+	CurrentOwner Process `json:"current_of,omitempty"` // up to 0.16.0
 }
 
 // Selection records which rows the last leader took for pending, and where it marked them. It is zero with keep.
-// Releases up to 616fde41 ignore it, and store none.
+// Releases up to 0.8.0 ignore it, and store none.
 type Selection struct {
 	Pending    string `json:"pending,omitempty"`     // in the syntax of OUTBOX_PENDING
 	MarkColumn string `json:"mark_column,omitempty"` // empty if the table has no published_at column
 }
 
-// Marking records the changes from and to keep. Releases up to d74ce694 ignore it, and store none.
+// Marking records the changes from and to keep. Releases up to 0.6.0 ignore it, and store none.
 type Marking struct {
 	// Since is the server's time when the last change from keep was completed, or zero. An earlier published_at
 	// says only that the row is not pending, and not when or whether it was sent.
@@ -385,7 +385,7 @@ type Marking struct {
 	Changed time.Time `json:"changed,omitzero"`
 }
 
-// Naming records what the last leader's topics were named after. Releases up to 5fc72c60 ignore it, and store none.
+// Naming records what the last leader's topics were named after. Releases up to 0.5.0 ignore it, and store none.
 type Naming struct {
 	Database string `json:"database,omitempty"` // as the last leader without ROUTER_SERVICE found it, or else the first leader
 	Service  string `json:"service,omitempty"`  // empty if the topic names did not contain it
@@ -394,7 +394,7 @@ type Naming struct {
 // LastLeader describes the last leader, and the rows that were published from the table. Its fields are stored with the
 // Settings. WriteSettings removes them, which yields the zero value.
 type LastLeader struct {
-	Process Process `json:"poller,omitempty"` // up to 616fde41, a stream left it unchanged, and a relay that never streams emptied it
+	Process Process `json:"poller,omitempty"` // up to 0.8.0, a stream left it unchanged, and a relay that never streams emptied it
 
 	// StoredFrom, unless 0, means that every polled row that committed at or after it was passed to
 	// AddPolled, by this process or the pollers before it.

@@ -82,7 +82,7 @@ func (c Candidate) hasColumn(name string) bool {
 	return at >= 0 || name == state.Unrecorded
 }
 
-// show returns a value as it was typed, or the default. Releases up to 7abde496 store it with the names of one tenant
+// show returns a value as it was typed, or the default. Releases up to 0.16.0 store it with the names of one tenant
 // filled in, which must not be copied to the settings of all.
 func (c Candidate) show(p table.Profile, name string) string {
 	own := c.Outbox.Choices

@@ -128,7 +128,7 @@ func (c Candidate) sharedWithOriginal(last state.Record, separate bool) Differen
 	return Differences{d}
 }
 
-// otherCluster reports another cluster id, unless the same address now leads to another cluster. Releases up to 6a666abb store
+// otherCluster reports another cluster id, unless the same address now leads to another cluster. Releases up to 0.15.0 store
 // no address, so only brokers that have not answered count as theirs. Otherwise an upgrade during an outage would have no disk guard.
 func (c Candidate) otherCluster(last state.Record) Differences {
 	stored := last.Routing.Cluster

@@ -25,8 +25,8 @@ const (
 	manualWords = 80_000
 )
 
-// long lists the generated reference pages, which have no length limit.
-var long = []string{"docs/reference/configuration.md", metricsPage}
+// long lists the pages that have no length limit: the generated references, and the changelog, which grows with each version.
+var long = []string{"docs/reference/configuration.md", metricsPage, "CHANGELOG.md"}
 
 // pages are the Markdown files in the root, examples/ and docs/, as paths from the root.
 func pages(t *testing.T) []string {

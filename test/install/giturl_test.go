@@ -102,7 +102,7 @@ func gitServer(t *testing.T) (environ []string, version string) {
 
 	git("add", "--all")
 	git("commit", "--quiet", "--no-gpg-sign", "--message", "walrelay")
-	version = "v0.1.0-t" + git("rev-parse", "HEAD")[:12]
+	version = tag + "-t" + git("rev-parse", "HEAD")[:12]
 	git("tag", version)
 
 	config := filepath.Join(dir, "gitconfig")

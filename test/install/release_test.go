@@ -13,13 +13,14 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"walrelay/internal/version"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
 
 // The release under test is a prerelease, because packages spell its version differently.
 const (
-	number = "1.2.3-rc.1"
+	number = version.Number + "-rc.1"
 	tag    = "v" + number
 )
 

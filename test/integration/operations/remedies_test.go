@@ -56,7 +56,7 @@ func insertEvent(key, payload string) string {
 }
 
 // resetStatus is a breakage with two remedies. The event "old" has been published, and is pending again by its status.
-// That stops a relay only if the last leader has not stored its pending condition, as releases up to 616fde41 do not.
+// That stops a relay only if the last leader has not stored its pending condition, as releases up to 0.8.0 do not.
 func resetStatus(name string, follow func(*operator), more ...string) breakage {
 	return breakage{
 		name: name, columns: randomID + ", status text DEFAULT 'NEW'", settings: strings.Fields(statusMarks),

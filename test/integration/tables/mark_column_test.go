@@ -112,7 +112,7 @@ func TestResetStatusDoesNotStopTheNextStart(t *testing.T) {
 	o.command(0, "doctor")
 }
 
-// Release 616fde41 neither stores nor reads the pending condition and the mark column.
+// Release 0.8.0 neither stores nor reads the pending condition and the mark column.
 func TestStoredSelectionAcrossAnUpgrade(t *testing.T) {
 	o := newStatusOutbox(t)
 	released := func() *fixture.Binary {

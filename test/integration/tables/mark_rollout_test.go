@@ -79,7 +79,7 @@ func TestReturnToKeepWhilePollingChangesNothing(t *testing.T) {
 	containsWords(t, o.expectExitCode(1, o.startRelay()), advice)
 	o.await("mark", storedSettingSQL)
 
-	// Release d74ce694 stored keep in this situation.
+	// Release 0.6.0 stored keep in this situation.
 	o.exec(`UPDATE walrelay_state SET snapshot = '{"delivery": "at-least-once", "after_publish": "keep"}' WHERE shard = ` + staterow.Settings)
 	containsWords(t, o.command(1, "doctor"), "set OUTBOX_COLUMN_PUBLISHED_AT")
 	o.set("OUTBOX_COLUMN_PUBLISHED_AT=published_at")

@@ -8,7 +8,7 @@ import (
 	"walrelay/test/staterow"
 )
 
-// The release 5fc72c60 is killed during or after a bypass of its stalled walsender. The slot still holds the
+// The release 0.5.0 is killed during or after a bypass of its stalled walsender. The slot still holds the
 // rows that it has published from the table, and only walrelay_state tells its successor to skip them.
 func TestBypassOfTheFifthRelease(t *testing.T) {
 	t.Parallel()

@@ -41,7 +41,7 @@ func TestMarksFromLeavingKeepDoNotDateARow(t *testing.T) {
 		t.Errorf("the row has the time %v", e.At)
 	}
 
-	// Release d74ce694 stored no time, and marked the rows with a default.
+	// Release 0.6.0 stored no time, and marked the rows with a default.
 	storeSettings(t, f, "'since', NULL")
 	f.DB.Exec(t, "ALTER TABLE outbox ADD sent_at timestamptz DEFAULT now(); UPDATE outbox SET sent_at = clock_timestamp() WHERE aggregate_id = 'new'")
 	f.Setenv("OUTBOX_COLUMN_PUBLISHED_AT", "sent_at")

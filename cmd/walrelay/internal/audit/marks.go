@@ -76,7 +76,7 @@ func (a *audit) readMarks(ctx context.Context, rd *reader.Reader) (marks, error)
 		return m, nil
 	}
 
-	// A column that was added with a default, as by migrate mark of release d74ce694, has that value in all older rows.
+	// A column that was added with a default, as by migrate mark of release 0.6.0, has that value in all older rows.
 	var added *time.Time
 	err = postgres.Query(ctx, rd.Conn, `/* walrelay:marks-default */
 SELECT max((attmissingval::text::timestamptz[])[1]) FROM pg_attribute
