@@ -6,8 +6,9 @@ import "fmt"
 
 // A Bug can lose changes or stop logical decoding.
 type Bug struct {
-	What  string // its effect, and the operation that it affects
-	Loses Events // those that it can lose for good
+	What        string // its effect, and the operation that it affects
+	Loses       Events // those that it can lose for good
+	HarmsServer bool   // it can crash the server or exhaust its memory
 
 	introduced map[int]int // the first affected minor version of each major; 0 if absent
 	fixed      map[int]int // the first minor version with the fix; majors without an entry are not affected
@@ -49,13 +50,14 @@ var (
 
 	// InvalidationGrowth came with the fix of StalePublication. It recurs at each attempt to decode the same WAL.
 	InvalidationGrowth = Bug{
-		What:       "overlapping transactions with DDL, such as temporary tables, can delay the stream and exhaust the walsender's memory",
-		introduced: may2025,
-		fixed:      august2025,
+		What:        "overlapping transactions with DDL, such as temporary tables, can delay the stream and exhaust the walsender's memory",
+		HarmsServer: true,
+		introduced:  may2025,
+		fixed:       august2025,
 	}
 
 	// UseAfterFree makes PostgreSQL restart all sessions.
-	UseAfterFree = Bug{What: "the walsender can use memory that it has freed, and crash", fixed: november2026}
+	UseAfterFree = Bug{What: "the walsender can use memory that it has freed, and crash", HarmsServer: true, fixed: november2026}
 )
 
 // The loss of a slot is reported, and its rows can be recovered from the table.

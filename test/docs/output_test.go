@@ -1,6 +1,7 @@
 package docs
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,14 +28,16 @@ func normalise(output string) string {
 	return strings.Join(strings.Fields(variableValues.ReplaceAllString(strings.Join(strings.Fields(output), " "), "#")), " ")
 }
 
-var versionWarning = regexp.MustCompile(`(?m)^warn(  version +PostgreSQL) \S+ has known bugs.*\n.*upgrade to PostgreSQL (\S+) or later\n`)
+var (
+	versionWarning = regexp.MustCompile(`(?m)^warn  version .*\n.*upgrade to PostgreSQL \S+ or later\n`)
+	versionNote    = regexp.MustCompile(`(?m)^(ok +version +)note: (PostgreSQL \S+) has known bugs.*\n`)
+)
 
 // onCurrentVersion returns what doctor would print if the test server had the latest minor version.
 func onCurrentVersion(output string) string {
-	if !versionWarning.MatchString(output) {
-		return output
-	}
-	return strings.Replace(versionWarning.ReplaceAllString(output, "ok  $1 $2\n"), "No failures, 1 warning", "No failures, 0 warnings", 1)
+	warnings := len(versionWarning.FindAllString(output, -1))
+	output = versionNote.ReplaceAllString(versionWarning.ReplaceAllString(output, ""), "$1$2\n")
+	return regexp.MustCompile(fmt.Sprintf(`No failures, %d warnings?`, warnings)).ReplaceAllString(output, "No failures, 0 warnings")
 }
 
 var digits = regexp.MustCompile(`\d+`)

@@ -19,6 +19,13 @@ func TestSlotLostWhileRelayIsDown(t *testing.T) {
 	fixture.Commit(t, w, order("b"))
 	loseSlot(t, f)
 
+	// With RELAY_MODE=auto, nobody would have to act.
+	doctor := fixture.Command(t, append(f.Environ(), "RELAY_MODE=auto"), "doctor")
+	if code := doctor.Code(t); code != 0 {
+		t.Errorf("doctor exits with code %d:\n%s", code, doctor.Log())
+	}
+	fixture.Contains(t, doctor.Log(), `ok    slot          note: slot "`+f.Slot+`" is lost`)
+
 	mode := refusal(t, f.Relay(t).Wait(t), `slot "`+f.Slot+`" is lost`, f.Slot)
 	fixture.Contains(t, mode.Remedy, "SELECT pg_catalog.pg_drop_replication_slot('"+f.Slot+"')", `"published_at" IS NULL`)
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")

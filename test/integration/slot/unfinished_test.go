@@ -36,6 +36,9 @@ func TestKillWhileTheSlotIsCreated(t *testing.T) {
 				return strings.Contains(fmt.Sprint(f.Doctor(t)), "slot creation would wait for")
 			})
 
+			// Only the transaction needs an action.
+			fixture.Contains(t, fmt.Sprint(f.Doctor(t)), `slot ok note: "`+f.Slot+`" is still being created`)
+
 			if _, err := job.Exec(t.Context(), "COMMIT"); err != nil {
 				t.Fatal(err)
 			}

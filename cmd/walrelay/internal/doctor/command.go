@@ -19,8 +19,9 @@ func Command() *cobra.Command {
 		Short:       "Check the settings, PostgreSQL and Kafka, and print fixes",
 		Annotations: cli.ActsOn(cli.AllPipelines),
 		Long: `Checks what "walrelay run" needs with the current environment: the settings, PostgreSQL (table,
-publication and slot), Kafka and the schema registry. Each check reports ok, warn, fail, or skip if
-it is not needed or could not be performed. Fixes are printed below the check.
+publication and slot), Kafka and the schema registry. It prints the fix below each problem.
+
+Each check reports ok, warn, fail, or skip if it is not needed or could not be performed.
 The output ends with the open items of the production checklist, which do not affect the exit code.
 
 It also warns if events have waited for over a minute, or if the relay on HTTP_ADDR is stopped
@@ -29,9 +30,10 @@ by an error.
 It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
 outbox fire. The exit code is 1 if any check fails.
 
-warn means that the relay would publish, but with a risk or a limitation. fail means that it would not
-publish some or all events, or that the SQL functions are unsafe. todo is an item of the checklist, or a
-feature that your table or settings rule out.
+warn means that the relay would publish, but with a risk or a limitation on which you should act. fail
+means that it would not publish some or all events, or that the SQL functions are unsafe. todo is an item
+of the checklist, or a feature that your table or settings rule out. An ok that begins with "note:" is
+worth knowing, but needs no action.
 
 A step of a fix begins with psql> (run it as an administrator in the outbox's database), $ (run it in a
 shell), set (change the relay's variable), or do or then (follow it by hand).

@@ -22,7 +22,7 @@ type Status string
 
 const (
 	OK   Status = "ok"
-	Warn Status = "warn" // the relay would run, but degraded or at risk
+	Warn Status = "warn" // the relay would run, but degraded or at risk until somebody acts
 	Fail Status = "fail" // some or all events would not be published, or the installed functions are unsafe
 	Skip Status = "skip" // the check could not run or does not apply
 	ToDo Status = "todo" // an open item of the production checklist
@@ -38,7 +38,7 @@ type Finding struct {
 	Fix      []Step `json:"cure,omitempty"` // in order
 
 	values string    // completes Text with keys, payloads or header values, if the user asks for them
-	format string    // of Text, if Status is OK
+	format string    // of Text, if Status is OK and it is not a note
 	set    *tableSet // nil unless the finding is groupable
 	kind   string    // see kindOf
 }
@@ -139,6 +139,11 @@ type checker struct {
 
 func (c *checker) ok(check, format string, args ...any) {
 	c.found(Finding{Part: c.part, Check: check, Status: OK, Text: fmt.Sprintf(format, args...), format: format})
+}
+
+// note reports something that is worth knowing, but needs no action. Its status is OK, because scripts know no other.
+func (c *checker) note(check, text string, steps ...Step) {
+	c.found(Finding{Part: c.part, Check: check, Status: OK, Text: "note: " + oneLine(text), Fix: steps})
 }
 
 func (c *checker) warn(check, text string, fix ...Step) {

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"crypto/tls"
+	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -10,14 +11,41 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/postgres"
-	"walrelay/postgres/pgbugs"
+	"walrelay/relay"
 )
 
-func TestBugsThatLoseEventsDependOnTheSettings(t *testing.T) {
-	for events, want := range map[pgbugs.Events]int{0: 0, pgbugs.UnscannedRows: 3, pgbugs.UnscannedRows | pgbugs.Messages: 6} {
-		if losing, others := divideBugs(150007, events); len(losing) != want || len(others) != 7-want {
-			t.Errorf("events %b: got %q and %q, want %d of 7 to lose events", events, losing, others, want)
-		}
+func TestOnlyBugsThatNeedAnUpgradeAreWarnings(t *testing.T) {
+	for name, c := range map[string]struct {
+		version                int
+		settings               func(*database)
+		losing, harmful, notes int
+	}{
+		"default settings":   {version: 150007, harmful: 1, notes: 1},
+		"exhausted memory":   {version: 160009, harmful: 2, notes: 1},
+		"keep":               {version: 150007, settings: func(d *database) { d.outbox.AfterPublish = checkpoint.Keep }, losing: 3, harmful: 1, notes: 1},
+		"no scan":            {version: 150019, settings: func(d *database) { d.cfg.Relay.SweepInterval = 0 }, losing: 1, harmful: 1},
+		"logical messages":   {version: 150007, settings: func(d *database) { d.cfg.Replication.MessagePrefix = "p" }, losing: 4, harmful: 1, notes: 1},
+		"polling":            {version: 150007, settings: func(d *database) { d.cfg.Relay.Mode = relay.Polling }},
+		"the latest release": {version: 150020},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var report strings.Builder
+			d := database{checker: &checker{found: func(f Finding) { fmt.Fprintln(&report, f.Status, f.Text) }}}
+			d.server.Version = c.version
+			d.cfg.Relay.SweepInterval = time.Minute
+			if c.settings != nil {
+				c.settings(&d)
+			}
+
+			d.checkVersion()
+			for text, want := range map[string]int{
+				"warn ": c.losing + c.harmful, "can lose events": c.losing, "take the server down": c.harmful, "ok note: ": c.notes,
+			} {
+				if got := strings.Count(report.String(), text); got != want {
+					t.Errorf("%q occurs %d times, want %d:\n%s", text, got, want, &report)
+				}
+			}
+		})
 	}
 }
 

@@ -85,11 +85,11 @@ func (g Group) withCommonFix() Group {
 	return g
 }
 
-// kindOf returns a text that is equal for the findings that belong to one group. Problems must agree in
-// everything except the names of their tables. Passed checks may also differ in sizes and topics.
+// kindOf returns a text that is equal for the findings that belong to one group. Problems and notes must agree
+// in everything except the names of their tables. Passed checks may also differ in sizes and topics.
 func kindOf(f Finding, cfg config.Config) string {
 	text := f.format
-	if f.Status != OK || f.Part == Settings {
+	if text == "" || f.Part == Settings {
 		text = withoutNames(fmt.Sprint(f.Text, f.Fix), cfg)
 	}
 	return strings.Join([]string{string(f.Part), f.Check, string(f.Status), text}, "\n")

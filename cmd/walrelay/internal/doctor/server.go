@@ -54,19 +54,33 @@ func (d *database) checkVersion() {
 		name += ", " + string(d.provider)
 	}
 
-	losing, others := divideBugs(d.server.Version, d.eventsAtRisk())
-	if len(losing)+len(others) == 0 || d.cfg.Relay.Mode == relay.Polling {
+	bugs := pgbugs.Of(d.server.Version)
+	if len(bugs) == 0 || d.cfg.Relay.Mode == relay.Polling {
 		d.ok(check, "%s", name)
 		return
 	}
 
+	d.reportBugs(check, name, bugs)
+}
+
+// reportBugs warns of the bugs that call for an upgrade, and lists the others in a note.
+func (d *database) reportBugs(check, name string, bugs []pgbugs.Bug) {
 	upgrade := do("%s", pgbugs.UpgradeAdvice(d.server.Version))
-	for _, what := range losing {
-		d.warn(check, fmt.Sprintf("%s has a bug that can lose events with your settings: %s", name, what), upgrade)
+	var others []string
+	for _, b := range bugs {
+		switch {
+		case b.Loses&d.eventsAtRisk() != 0:
+			d.warn(check, fmt.Sprintf("%s has a bug that can lose events with your settings: %s", name, b.What), upgrade)
+		case b.HarmsServer:
+			d.warn(check, fmt.Sprintf("%s has a bug that can take the server down: %s", name, b.What), upgrade)
+		default:
+			others = append(others, b.What)
+		}
 	}
+
 	if len(others) > 0 {
-		d.warn(check, fmt.Sprintf("%s has known bugs that lose no event with your settings, unless the application deletes pending rows: %s",
-			name, strings.Join(others, "; ")), upgrade)
+		d.note(check, fmt.Sprintf("%s has known bugs that lose no event with your settings, unless the application deletes pending rows: %s",
+			name, strings.Join(others, "; ")))
 	}
 }
 
@@ -79,18 +93,6 @@ func (d *database) eventsAtRisk() (events pgbugs.Events) {
 		events |= pgbugs.Messages
 	}
 	return events
-}
-
-// divideBugs describes the bugs of a version that can lose some of the events, and its other bugs.
-func divideBugs(version int, events pgbugs.Events) (losing, others []string) {
-	for _, b := range pgbugs.Of(version) {
-		if b.Loses&events != 0 {
-			losing = append(losing, b.What)
-		} else {
-			others = append(others, b.What)
-		}
-	}
-	return losing, others
 }
 
 // maxClockSkew is the clock difference that causes a warning. Tokens can expire within minutes, and
