@@ -63,7 +63,8 @@ var warnThresholds = [...]int{1_000, 10_000, 100_000}
 func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, deadLetters *settle.DeadLetterBuffer, router Router) *DeadLetters {
 	d := &DeadLetters{Buffer: deadLetters, KeyLimit: deadletter.KeyLimitFor(0), log: log, router: router}
 	d.rows = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."},
+		Name: "walrelay_rows_held_total",
+		Help: "Dead letters written, by reason: poison (cannot be published), behind (blocked by another) or paused (paused topic)."},
 		[]string{"reason"})
 	for _, reason := range []settle.DeadLetterReason{settle.Poison, settle.Blocked, settle.Paused} {
 		d.rows.WithLabelValues(string(reason))

@@ -54,7 +54,7 @@ func newMetrics(registry prometheus.Registerer, consumer string) (*metrics, erro
 		duplicates: prometheus.NewCounter(prometheus.CounterOpts{Name: "walrelay_inbox_events_duplicate_total",
 			Help: "Events that had already taken effect.", ConstLabels: prometheus.Labels{"consumer": consumer}}),
 		failed: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "walrelay_inbox_events_failed_total",
-			Help: "Events stored as dead letters: poison, or behind (blocked by one).", ConstLabels: prometheus.Labels{"consumer": consumer}}, []string{"reason"}),
+			Help: "Failed events stored, by reason: poison (an error) or behind (blocked).", ConstLabels: prometheus.Labels{"consumer": consumer}}, []string{"reason"}),
 		skipped: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "walrelay_inbox_records_skipped_total",
 			Help: "Offsets never handled: deleted, start_offset or lost_transaction.", ConstLabels: prometheus.Labels{"consumer": consumer}}, []string{"reason"}),
 		rewinds: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "walrelay_inbox_rewinds_total",

@@ -67,20 +67,6 @@ func newRoot() *cobra.Command {
 		Long: `walrelay publishes events from a PostgreSQL outbox table to Kafka, by change data capture (logical
 replication) or by polling. It is configured through environment variables.
 
-Try it locally:
-
-  walrelay demo
-
-On your own servers:
-
-  ADMIN=postgres://postgres@localhost:5432/shop
-  DATABASE_URL=$ADMIN walrelay migrate up    # create the outbox table and the publication
-  walrelay migrate role | psql "$ADMIN"      # create role walrelay with minimal privileges
-  psql "$ADMIN" -c '\password walrelay'      # set its password, "secret" below
-  export DATABASE_URL=postgres://walrelay:secret@localhost:5432/shop KAFKA_BROKERS=localhost:9092
-  walrelay doctor                            # check the setup
-  walrelay run
-
 For an existing outbox table, start with "walrelay inspect". To replace Debezium, start with
 "walrelay import debezium".
 
@@ -103,6 +89,15 @@ Exit codes:
   0  success, or a clean shutdown after SIGTERM or SIGINT
   1  runtime failure
   2  invalid flags or environment`,
+		Example: `  walrelay demo                              # try it locally
+  # On your own servers:
+  ADMIN=postgres://postgres@localhost:5432/shop
+  DATABASE_URL=$ADMIN walrelay migrate up    # create the outbox table and the publication
+  walrelay migrate role | psql "$ADMIN"      # create role walrelay with minimal privileges
+  psql "$ADMIN" -c '\password walrelay'      # set its password, "secret" below
+  export DATABASE_URL=postgres://walrelay:secret@localhost:5432/shop KAFKA_BROKERS=localhost:9092
+  walrelay doctor                            # check the setup
+  walrelay run`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	})
@@ -116,6 +111,7 @@ Exit codes:
 		accept.Command(), ignored.ReleaseCommand())
 	root.AddCommand(compare.TracedCommand(release), loglevel.Command(), healthcheck.Command(), versioncmd.Command(release))
 	root.CompletionOptions.HiddenDefaultCmd = true
+	cli.PutExamplesFirst(root)
 
 	pipeline := root.PersistentFlags().String("pipeline", "", "act on this `name` in RELAY_PIPELINES, or this schema.table of OUTBOX_TABLES")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {

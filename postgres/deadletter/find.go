@@ -100,7 +100,7 @@ func (st Store) FirstPoison(ctx context.Context, conn *pgx.Conn, info table.Info
 FROM %s l WHERE letter_done_at IS NULL AND letter_reason = 'poison'%s ORDER BY letter LIMIT 1`, column, name.SQL(), st.andInShard())
 	err = postgres.Query(ctx, conn, sql).Scan(&first.EventID, &first.Topic, &first.Error)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
-		return first, fmt.Errorf("read the first poison row of %s: %w", name, err)
+		return first, fmt.Errorf("read the first dead letter of %s: %w", name, err)
 	}
 	return first, nil
 }

@@ -13,7 +13,7 @@ var (
 	lagDesc              = desc("outbox_lag_seconds", "Time for which the oldest pending row has waited since its commit, or 0. Absent if unknown.")
 	leaderDesc           = desc("outbox_led", "1 if any relay is the leader of the outbox. Absent if unknown.")
 	deadLetterReasonDesc = desc("outbox_set_aside",
-		"Rows in the dead-letter table, by reason: poison, behind (blocked by a poison row) or paused. Absent if unknown.", "reason")
+		"Rows in the dead-letter table, by reason: poison (cannot be published), behind (blocked by another) or paused. Absent if unknown.", "reason")
 	gapDesc = desc("walrelay_wal_gap_timestamp_seconds", "When the last WAL gap was detected, in Unix time. "+
 		"recovery is incomplete if events are likely to be missing, otherwise table. Absent if there was no gap.", "recovery")
 	publishedDesc = desc("outbox_published_total", "Events that Kafka has acknowledged to this process.")

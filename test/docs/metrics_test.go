@@ -24,8 +24,11 @@ This page lists the Prometheus metrics that the relay serves at '/metrics', apar
 value yet, or that belong to a feature which it does not use. [Monitoring](../operate/monitoring.md) explains the most important ones.
 
 Metrics have two prefixes. Those that start with 'outbox_' describe the backlog and the work of publishing it, and those that start with 'walrelay_' describe
-the relay’s internals. To list them all, match both: '{__name__=~"outbox_.*|walrelay_.*"}'. Some names use
-[other words for dead letters](../concepts/how-it-works.md#names-in-metrics-and-output).
+the relay’s internals. To list them all, match both: '{__name__=~"outbox_.*|walrelay_.*"}'.
+
+Some names of metrics, labels and alerts have other words for [dead letters](../operate/dead-letters.md). 'set_aside' and 'held' refer to all dead letters.
+'poison' and 'unpublishable' refer to those that have an error, and 'behind' to the events that they block. 'parked' keys are blocked keys. In a consumer’s
+metrics, 'dead_letter' means a [failed event](../events/consumers.md#failed-events).
 
 With [pipelines](../advanced/pipelines.md) or [shards](../advanced/shards.md), a relay’s metrics also have the labels 'pipeline' and 'shard'. The producers of
 the [pool](../advanced/tenants.md#the-pool) have the label 'worker'.
@@ -37,7 +40,13 @@ var metricSections = []struct{ title, prefix, intro string }{
 report them. Aggregate them with 'max', not 'sum'. They are absent while PostgreSQL is unreachable, because an old value would look like a healthy one.
 
 'outbox_pending' counts up to ten million rows. It is absent if counting takes more than 2 s, but 'outbox_lag_seconds' usually remains available.
-If any query for the metrics fails or times out, the relay logs 'a monitoring query failed', and omits only the metrics that depend on it.`},
+If any query for the metrics fails or times out, the relay logs 'a monitoring query failed', and omits only the metrics that depend on it.
+
+'outbox_lag_seconds' is an estimate. It can be too low by up to a minute, because the relay samples the table periodically. It can be too high for the rows of a
+long transaction, because the relay infers a row’s age from its transaction id, which is assigned before the commit.
+
+After a restart, the relay has no samples yet, and uses 'created_at' instead. The lag is then too low if the table lacks that column, and too high if writers
+backdate it.`},
 	{"The relay", "walrelay_", `The histogram 'walrelay_commit_to_ack_seconds' covers only streamed events. It shows a stall only afterwards, so alert on
 'outbox_lag_seconds'. The label 'cause' gives the [cause of a gap](../operate/slot.md#causes) or [of a change of mode](#causes-of-a-change-of-mode).`},
 	{"The replication slot", "walrelay_slot_", `Monitoring explains [how to read the slot’s lag](../operate/monitoring.md#replication-slot-lag).`},
@@ -45,7 +54,7 @@ If any query for the metrics fails or times out, the relay logs 'a monitoring qu
 	{"The Kafka client", "walrelay_kafka_", `These come from the library franz-go. Those whose names end in 'buffered_…_total' are gauges. They are
 served without a type, because '_total' normally denotes a counter.`},
 	{"The Go consumer", "walrelay_inbox_", `Your service serves these if you give its consumer a [registry](../events/go.md#monitoring). Every replica reports
-the same dead letters, so aggregate those with 'max'.`},
+the same failed events, so aggregate those with 'max'.`},
 }
 
 const causesIntro = `

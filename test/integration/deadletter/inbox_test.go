@@ -114,14 +114,14 @@ func TestInboxListShowsBlockedKeys(t *testing.T) {
 	t.Parallel()
 	db := withFailedEvents(t)
 	const want = `SINCE (UTC)       CONSUMER  KEY  REASON  TOPIC    TRIES  BLOCKS  EVENT ID
-TIME  billing   a    poison  orders   1      2       a1
+TIME  billing   a    error   orders   1      2       a1
   not a \x1bnumber
-TIME  billing   a    poison  refunds  1      -       a1#from:refunds
+TIME  billing   a    error   refunds  1      -       a1#from:refunds
   no such order
-TIME  billing   -    poison  orders   1      -       n1
+TIME  billing   -    error   orders   1      -       n1
   binary
-TIME  billing   -    poison  orders   1      -       n2
-TIME  mail      a    poison  orders   1      -       a1
+TIME  billing   -    error   orders   1      -       n2
+TIME  mail      a    error   orders   1      -       a1
   timeout
 
 7 events of 5 keys, the oldest since TIME UTC (1 h ago)
@@ -130,7 +130,7 @@ Details: walrelay inbox show <event id>. After you fix the cause, the consumer's
 	equal(t, db.inbox(t, 0, "list"), want)
 	equal(t, db.inbox(t, 0, "list", "--limit=0"), want)
 	fixture.Contains(t, db.inbox(t, 0, "list", "--limit=1"), "7 events of 5 keys", "These are the first 1;")
-	fixture.Contains(t, db.inbox(t, 0, "list", "--events", "--limit=6"), "behind  orders   -      -       a3\n", "These are the first 6;")
+	fixture.Contains(t, db.inbox(t, 0, "list", "--events", "--limit=6"), "blocked  orders   -      -       a3\n", "These are the first 6;")
 	equal(t, db.inbox(t, 0, "list", "--consumer=mail", "--json"), `{"letter":8,"consumer":"mail","event_id":"a1","topic":"orders","key":"a",`+
 		`"reason":"poison","error":"timeout","attempts":1,"held_at":"TIME","blocks":0}`+"\n")
 
@@ -168,14 +168,14 @@ func TestInboxListAlertsWithTheMonitoringGrant(t *testing.T) {
 func TestInboxShow(t *testing.T) {
 	t.Parallel()
 	db := withFailedEvents(t)
-	equal(t, db.inbox(t, 0, "show", "a1", "--consumer=billing"), `consumer       billing
-dead-lettered  since TIME UTC (1 h ago)
-reason         poison
-error          not a\n\x1bnumber
-tried          1 time
-topic          orders
-key            a
-blocks         2 events
+	equal(t, db.inbox(t, 0, "show", "a1", "--consumer=billing"), `consumer  billing
+failed    since TIME UTC (1 h ago)
+reason    error
+error     not a\n\x1bnumber
+tried     1 time
+topic     orders
+key       a
+blocks    2 events
 
 columns:
   headers  {"h": "v"}
@@ -199,9 +199,9 @@ func TestInboxDiscard(t *testing.T) {
 	fixture.Contains(t, db.inbox(t, 2, "discard", "--event-id=a1", "--yes"), "add --consumer with one or more of billing, mail")
 	fixture.Contains(t, db.inbox(t, 2, "discard", "--event-id=a2"), "1 event would be discarded and never handled: add --yes")
 	equal(t, db.inbox(t, 0, "discard", "--key=b", "--yes"), "no failed event matches\n")
-	equal(t, db.inbox(t, 0, "discard", "--consumer=billing", "--limit=2", "--dry-run"), `TO DISCARD  REASON  TOPIC
-1           behind  orders
-1           poison  orders
+	equal(t, db.inbox(t, 0, "discard", "--consumer=billing", "--limit=2", "--dry-run"), `TO DISCARD  REASON   TOPIC
+1           blocked  orders
+1           error    orders
 1 event blocked by them would be handled afterwards.
 `)
 	equal(t, db.inbox(t, 0, "discard", "--consumer=mail", "--dry-run", "--json"), `{"reason":"poison","topic":"orders","rows":1}`+"\n")

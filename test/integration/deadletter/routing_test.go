@@ -79,7 +79,7 @@ func TestPausedRowKeepsItsRecord(t *testing.T) {
 		insert(t, f, "'null'")
 		awaitDeadLetters(t, f, "42 paused")
 		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list", "--key", "42    "), "1 row of 1 key")
-		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--key", "43", "--dry-run"), "no dead-lettered row matches")
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--key", "43", "--dry-run"), "no dead letter matches")
 
 		f.Walrelay(t, 0, "resume", "--topic", f.Service+".eu")
 		for _, record := range f.Events(t, 2) {

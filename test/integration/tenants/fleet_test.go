@@ -83,11 +83,11 @@ func TestFleetPausesAndResumes(t *testing.T) {
 	ts.DB.Exec(t, insertInto("t_b"))
 	ts.await(t, "1", "SELECT count(*) FROM t_b.outbox_dead_letter")
 
-	run(t, ts.env, "dead-letter list", 0, "Pipeline t_b.outbox", "walrelay --pipeline t_b.outbox dead-letter show", "1 dead-lettered row in 1 of 3 tables")
+	run(t, ts.env, "dead-letter list", 0, "Pipeline t_b.outbox", "walrelay --pipeline t_b.outbox dead-letter show", "1 dead letter in 1 of 3 tables")
 	wantJSONLines(t, commandOutput(t, ts.env, "dead-letter list --json", 0), "reason", "t_b.outbox=paused")
 	run(t, ts.env, "dead-letter retry", 2, "add --pipeline SCHEMA.TABLE")
 	run(t, ts.env, "resume --topic "+topic, 0, "resumed 3 tables", "0 rows left")
-	run(t, ts.env, "dead-letter list", 0, "0 dead-lettered rows in 0 of 3 tables")
+	run(t, ts.env, "dead-letter list", 0, "0 dead letters in 0 of 3 tables")
 	p.Stop(t)
 }
 

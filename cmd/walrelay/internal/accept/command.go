@@ -34,7 +34,9 @@ func Command() *cobra.Command {
 		Use:         "accept",
 		Short:       "Confirm changed settings that keep a relay from publishing",
 		Annotations: cli.ActsOn(cli.AllPipelines),
-		Long: `A relay waits if its settings would send events elsewhere: another Kafka cluster or ROUTER_SERVICE, a lost
+		Long: `Accepts the changed settings of a waiting relay, so that it publishes again.
+
+A relay waits if its settings would send events elsewhere: another Kafka cluster or ROUTER_SERVICE, a lost
 variable, or a copy of the database. If that is intended, run this command with the settings of that relay.
 To remove a variable on purpose, run it without that variable, before or after the deployment.
 

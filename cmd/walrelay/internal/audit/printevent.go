@@ -72,7 +72,7 @@ func eventState(e *Event, program string, after checkpoint.AfterPublish) (state,
 		}
 		return "blocked by the dead letter " + e.BlockedBy + ", which has the same key", program + " dead-letter show " + printer.ShellWord(e.BlockedBy)
 	case DeadLettered:
-		return "dead-lettered: " + e.Error, program + " dead-letter show " + printer.ShellWord(e.EventID)
+		return "dead letter: " + e.Error, program + " dead-letter show " + printer.ShellWord(e.EventID)
 	case Paused:
 		return "waiting in the dead-letter table, because its topic is paused or unavailable", program + " status"
 	case Discarded:

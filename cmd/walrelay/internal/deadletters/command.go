@@ -20,11 +20,12 @@ import (
 func Command() *cobra.Command {
 	return cli.CommandGroup(&cobra.Command{
 		Use:         "dead-letter",
-		Short:       "List, show, retry, discard or requeue rows that could not be published",
+		Short:       "List, show, retry, discard or requeue events that could not be published",
 		Annotations: cli.ActsOn(cli.OneTable),
-		Long: `A row that cannot be published is stored in the dead-letter table (<outbox>_dead_letter) with its
-error. Later rows with the same key and topic are blocked and stored there too, to keep their order.
-Other keys are unaffected.
+		Long: `Lists, shows, retries, discards or requeues dead letters, the events that could not be published.
+
+A dead letter is stored in the table <outbox>_dead_letter with its error. It blocks later events with
+the same key and topic, which are stored there too, to keep their order. Other keys are unaffected.
 
   1. Run "walrelay dead-letter list" to see the rows and their errors.
   2. Fix the cause: create the topic, raise a limit, or edit the row, for example
@@ -35,10 +36,11 @@ retry and discard store a request, which the leader or the next relay to start a
 with the relay's environment (DATABASE_URL, OUTBOX_*, RELAY_*). The relay's role has the required
 privileges, and no Kafka connection is needed.
 
-Each row has a reason: poison (cannot be published), behind (blocked by a poison row) or paused (its
-topic is paused). Filters can be repeated: values of one flag are ORed, different flags are ANDed.
+Each row has a reason: error (it cannot be published), blocked (by an earlier dead letter) or paused
+(its topic is paused). In --reason and --json, the first two have the values "poison" and "behind".
+Filters can be repeated: values of one flag are ORed, different flags are ANDed.
 
-A poison row has one of these codes:
+An error has one of these codes:
 
   too_large      the record exceeds KAFKA_MAX_MESSAGE_BYTES or the topic's max.message.bytes
   topic          the topic was missing or unauthorized for KAFKA_UNKNOWN_TOPIC_WAIT
@@ -62,10 +64,12 @@ func newListCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
 		Use:         "list",
-		Short:       "List dead-lettered rows, oldest first",
+		Short:       "List the dead letters, oldest first",
 		Annotations: cli.ActsOn(cli.AllTables),
-		Long:        `Lists the dead-lettered rows, oldest first.`,
-		Args:        cli.NoArgs,
+		Long:        `Lists the dead letters and the events that they block, oldest first.`,
+		Example: `  walrelay dead-letter list
+  walrelay dead-letter list --key 42 --since 2h`,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if f.json && !cmd.Flags().Changed("limit") {
 				f.filter.Limit = 0
@@ -138,8 +142,10 @@ func (f *deadLetterFlags) printList(ctx context.Context, w io.Writer, admin *dea
 func newShowCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
-		Use:   "show <event id>",
-		Short: "Show a row with its payload and suggested next steps",
+		Use:     "show <event id>",
+		Short:   "Show a dead letter with its payload and suggested next steps",
+		Long:    `Shows a dead letter with its error, the values that a retry would publish, and the next steps.`,
+		Example: `  walrelay dead-letter show 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
 				return cli.Usagef("specify one row by its event id, as shown by walrelay dead-letter list\nsee: %s --help", cmd.CommandPath())
@@ -175,13 +181,13 @@ func newRetryCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
 		Use:   "retry",
-		Short: "Publish dead-lettered rows and the rows that they block, in order",
-		Long: `Requests a new attempt for all poison rows, or those that match the filters. Rows are routed again,
+		Short: "Publish dead letters and the events that they block, in order",
+		Long: `Requests a new attempt for all dead letters, or those that match the filters. Rows are routed again,
 so fix the row or the configuration first. Blocked rows follow in order and need no request.
 
-The command waits and prints each outcome: published, held (still dead-lettered) or asked (request
-pending). The exit code is 1 if a selected row remains. Without --wait, it waits for as long as the
-relay makes progress.`,
+The command waits and prints each outcome: published, remains (still a dead letter; "held" in --json)
+or asked (request pending). The exit code is 1 if a selected row remains. Without --wait, it waits for
+as long as the relay makes progress.`,
 		Example: `  walrelay dead-letter retry --dry-run
   walrelay dead-letter retry
   walrelay dead-letter retry --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
@@ -199,7 +205,7 @@ func newDiscardCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
 		Use:   "discard",
-		Short: "Delete dead-lettered rows without publishing them",
+		Short: "Delete dead letters without publishing them",
 		Long: `Requests deletion of rows from the dead-letter table and the outbox. They are never published. If the
 relay lacks DELETE on the outbox, it sets their published_at to 1970-01-01 instead.
 
@@ -247,7 +253,7 @@ func (f *deadLetterFlags) add(cmd *cobra.Command, limit int, limitUsage string) 
 	flags.StringArrayVar(&f.filter.AggregateTypes, "aggregate-type", nil, "rows with this aggregate `type`, as stored in the table")
 	flags.StringArrayVar(&f.filter.EventTypes, "event-type", nil, "rows with this event `type`, as stored in the table")
 	flags.StringArrayVar(&f.filter.Topics, "topic", nil, "rows routed to this `topic`")
-	flags.StringArrayVar(&f.filter.Reasons, "reason", nil, "rows with this `reason`: poison, behind or paused")
+	flags.StringArrayVar(&f.filter.Reasons, "reason", nil, "rows with this `reason`: \"poison\" (error), \"behind\" (blocked) or \"paused\"")
 	flags.StringArrayVar(&f.filter.Codes, "code", nil, "rows with this `code`, such as too_large, unroutable or topic")
 	flags.Var(&f.since, "since", "earliest dead-letter `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.Var(&f.until, "until", "rows dead-lettered before this `time`")
@@ -272,7 +278,7 @@ func (f *deadLetterFlags) apply() error {
 	f.completeFilter()
 	for _, reason := range f.filter.Reasons {
 		if reason != "poison" && reason != "behind" && reason != "paused" {
-			return cli.Usagef("--reason: %q is unknown: use poison, behind or paused", reason)
+			return cli.Usagef(`--reason: %q is unknown: use "poison" (error), "behind" (blocked) or "paused"`, reason)
 		}
 	}
 

@@ -48,7 +48,7 @@ func (f *deadLetterFlags) listFleet(cmd *cobra.Command) error {
 		}
 
 		if !f.json {
-			_, err = fmt.Fprintf(out, "%s in %d of %s\n", printer.Count(rows, "dead-lettered row"), tables, printer.Count(all.Succeeded(), "table"))
+			_, err = fmt.Fprintf(out, "%s in %d of %s\n", printer.Count(rows, "dead letter"), tables, printer.Count(all.Succeeded(), "table"))
 		}
 		return err
 	})

@@ -30,7 +30,7 @@ func noRowsMessage(all bool) string {
 	if all {
 		return "the dead-letter table is empty"
 	}
-	return "no dead-lettered row matches"
+	return "no dead letter matches"
 }
 
 // printDeadLetters prints one line per row. A poison row is followed by its full error, unless that
@@ -51,7 +51,7 @@ func printDeadLetters(w io.Writer, program string, chunks iter.Seq2[[]deadletter
 		lines := make([]display.Line, len(entries))
 		for i, l := range entries {
 			lines[i].Cells = []string{l.CreatedAt.UTC().Format(printer.MinuteLayout), printer.Clip(keyOf(l), 16),
-				printer.Escape(string(l.Reason)), printer.Escape(printer.Dash(l.Code)), printer.Clip(printer.Dash(l.Topic), 32),
+				display.Reason(l.Reason), printer.Escape(printer.Dash(l.Code)), printer.Clip(printer.Dash(l.Topic), 32),
 				printer.Dash(attempts(l)), printer.Escape(l.EventID)}
 			if l.Reason == settle.Poison {
 				lines[i].Error = l.Error
@@ -141,7 +141,7 @@ func properties(l deadletter.Entry, blocked int) [][2]string {
 
 	return [][2]string{
 		{"dead-lettered", display.Since(l.CreatedAt)},
-		{"reason", strings.TrimSpace(string(l.Reason) + " " + l.Code)},
+		{"reason", strings.TrimSpace(display.Reason(l.Reason) + " " + l.Code)},
 		{"error", l.Error},
 		{"tried", tried},
 		{"topic", l.Topic},

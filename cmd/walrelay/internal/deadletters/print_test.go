@@ -68,10 +68,10 @@ func TestDeadLetterList(t *testing.T) {
 		return printDeadLetters(w, "walrelay", chunks(nil, deadLetters[:2], deadLetters[2:]), sum, true, deadLetteredAt.Add(5*time.Hour))
 	}),
 		`SINCE (UTC)       KEY               REASON  CODE  TOPIC               TRIES  EVENT ID
-2026-01-31 03:12  42                poison  -     shop.order.created  1      0190b5f0-3c1e-7a52-8f7e-000000000001
+2026-01-31 03:12  42                error   -     shop.order.created  1      0190b5f0-3c1e-7a52-8f7e-000000000001
   topic "shop.order.created" is missing
-2026-01-31 03:12  a key that is f…  poison  -     shop.order.created  1      0190b5f0-3c1e-7a52-8f7e-000000000002
-2026-01-31 03:12  42                behind  -     -                   -      0190b5f0-3c1e-7a52-8f7e-000000000003
+2026-01-31 03:12  a key that is f…  error   -     shop.order.created  1      0190b5f0-3c1e-7a52-8f7e-000000000002
+2026-01-31 03:12  42                blocked  -     -                   -      0190b5f0-3c1e-7a52-8f7e-000000000003
 
 7 rows of 2 keys, the oldest since 2026-01-31 03:12 UTC (5 h ago)
 These are the first 3; --limit 0 lists all.
@@ -79,7 +79,7 @@ Details: walrelay dead-letter show <event id>. After fixing the cause: walrelay 
 `)
 	expect(t, printed(t, func(w *strings.Builder) error {
 		return printDeadLetters(w, "walrelay", nil, deadletter.Summary{}, false, deadLetteredAt)
-	}), "no dead-lettered row matches\n")
+	}), "no dead letter matches\n")
 }
 
 // An error message ends with its fix, so the list must not truncate it.
@@ -95,10 +95,10 @@ func TestListShowsTheWholeError(t *testing.T) {
 
 func TestDryRun(t *testing.T) {
 	groups := []deadletter.Group{{Reason: "poison", Topic: "t", Rows: 2}, {Reason: "behind", Rows: 1}, {Reason: "poison", Rows: 1}}
-	expect(t, printed(t, func(w *strings.Builder) error { return printGroups(w, deadletter.Discard, groups, 1) }), `TO DISCARD  REASON  TOPIC
-2           poison  t
-1           behind  -
-1           poison  -
+	expect(t, printed(t, func(w *strings.Builder) error { return printGroups(w, deadletter.Discard, groups, 1) }), `TO DISCARD  REASON   TOPIC
+2           error    t
+1           blocked  -
+1           error    -
 1 row blocked by them would be published afterwards.
 `)
 	expect(t, printed(t, func(w *strings.Builder) error { return printer.JSON(w, groups[:1]) }), `{"reason":"poison","topic":"t","rows":2}
@@ -117,10 +117,10 @@ func TestDryRunCountsTheSmallerGroupsByReason(t *testing.T) {
 	if len(lines) > 30 {
 		t.Fatalf("the preview has %d lines", len(lines))
 	}
-	expect(t, lines[1]+strings.Join(lines[display.MaxResultLines:], ""), `9           poison  largest
-2           poison  t18
-1           behind  (1 more topic)
-9962        poison  (4981 more topics)
+	expect(t, lines[1]+strings.Join(lines[display.MaxResultLines:], ""), `9           error    largest
+2           error    t18
+1           blocked  (1 more topic)
+9962        error    (4981 more topics)
 Add --dry-run --json to list every topic.
 `)
 }
@@ -163,8 +163,8 @@ func TestRequestResult(t *testing.T) {
 	}
 
 	expect(t, output(false), `published  0190b5f0-3c1e-7a52-8f7e-000000000001  key a
-held       0190b5f0-3c1e-7a52-8f7e-000000000002  key b  still cannot be published: too large
-held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
+remains    0190b5f0-3c1e-7a52-8f7e-000000000002  key b  still cannot be published: too large
+remains    0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
 2 rows published, including 1 that had been blocked
 `)
 	if err := a.Err(remaining, nil); err == nil || err.Error() != "still dead-lettered: 2 of 3 rows" {

@@ -12,6 +12,12 @@ import (
 	"walrelay/postgres/settle"
 )
 
+// The outcome of a row that is still a dead letter, in JSON and in text.
+const (
+	held    = "held"
+	remains = "remains"
+)
+
 // requestResult is the outcome of a retry or discard request.
 type requestResult struct {
 	Program string // the start of suggested commands
@@ -53,11 +59,11 @@ func (r requestResult) outcome(l *deadletter.Entry) (what, why string) {
 	case l.Request != "":
 		return "asked", "the relay has not answered yet"
 	case l.BlockedBy != "":
-		return "held", "blocked by " + l.BlockedBy
+		return held, "blocked by " + l.BlockedBy
 	case l.Reason == settle.Poison:
-		return "held", "still cannot be published: " + l.Error
+		return held, "still cannot be published: " + l.Error
 	case paused:
-		return "held", "its topic is paused: " + r.Program + " resume --topic " + printer.ShellWord(l.Topic)
+		return held, "its topic is paused: " + r.Program + " resume --topic " + printer.ShellWord(l.Topic)
 	}
 
 	return "asked", "next to be published"
@@ -87,6 +93,9 @@ func (r requestResult) Print(w io.Writer, asJSON bool) (remaining int, err error
 				return 0, err
 			}
 		case listed <= display.MaxResultLines:
+			if what == held {
+				what = remains
+			}
 			display.Outcome(w, what, c.Before.EventID, keyOf(c.Before), why)
 		}
 	}
@@ -135,7 +144,7 @@ func (r requestResult) printUnblocked(w io.Writer) (published int, err error) {
 
 		poison++
 		if poison <= display.MaxResultLines {
-			display.Outcome(w, "held", c.Before.EventID, keyOf(c.Before), "was unblocked, but cannot be published either: "+c.After.Error)
+			display.Outcome(w, remains, c.Before.EventID, keyOf(c.Before), "was unblocked, but cannot be published either: "+c.After.Error)
 		}
 	}
 

@@ -18,9 +18,9 @@ func newRequeueCommand() *cobra.Command {
 	var session requests.Session
 	return &cobra.Command{
 		Use:   "requeue",
-		Short: "Make all dead-lettered rows pending again, for another publisher",
-		Long: `The outbox row of a dead letter looks published, so your own worker would skip it. This command makes
-those rows pending again and deletes their dead letters. Pause or stop the relay first.
+		Short: "Make the rows of all dead letters pending again, for another publisher",
+		Long: `Makes the outbox rows of all dead letters pending again, and deletes the dead letters. Those rows look
+published, so your own worker would otherwise skip them. Pause or stop the relay first.
 
 A row that has been deleted is inserted again, which the relay's role may not do: use the DATABASE_URL
 of the table's owner. The exit code is 1 if a dead letter remains.

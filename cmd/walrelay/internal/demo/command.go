@@ -40,7 +40,7 @@ its key, value and headers, and each dead letter with the reason. With --rate 0,
 does not run, and the demo executes the SQL statements that you paste or pipe into it.
 
 By default each event type has its own topic. Kafka keeps no order between topics, so OrderConfirmed
-can overtake OrderCreated. The last example keeps the events of an aggregate in order.
+can overtake OrderCreated. The last example above keeps the events of an aggregate in order.
 
 PostgreSQL is taken from PATH or the usual directories, or else downloaded once into a cache. The
 relay, router and log settings apply.`,

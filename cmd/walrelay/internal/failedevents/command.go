@@ -22,7 +22,9 @@ func Command() *cobra.Command {
 		Use:         "inbox",
 		Short:       "List, show or discard events that a consumer could not handle",
 		Annotations: cli.ActsOn(cli.NoPipeline),
-		Long: `An event that a consumer cannot handle is stored in its database (<inbox>_dead_letter) with the error.
+		Long: `Lists, shows or discards a consumer's failed events, which are those that it could not handle.
+
+A failed event is stored in the consumer's database (<inbox>_dead_letter) with the error.
 Later events with the same key and topic are blocked and stored there too, to keep their order.
 
   1. Run "walrelay inbox list" to see the blocked keys and their errors.
@@ -34,7 +36,8 @@ need no Kafka and no outbox, and work for consumers in any language. They need S
 <inbox>_dead_letter, and discard also needs EXECUTE on <inbox>_claim. "walrelay migrate inbox" prints
 the SQL that installs the inbox.
 
-Each event has a reason: poison (the consumer has failed to handle it) or behind (it was blocked).
+Each event has a reason: error (the consumer has failed to handle it) or blocked (by an earlier one).
+In --json, they have the values "poison" and "behind".
 Filters can be repeated: values of one flag are ORed, different flags are ANDed.`,
 		Example: `  walrelay inbox list --consumer billing
   walrelay inbox show 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
@@ -85,6 +88,7 @@ func newShowCommand() *cobra.Command {
 		Short: "Show a failed event with its payload and suggested next steps",
 		Long: `Shows the event for each consumer that has stored it. A binary payload is printed in hex, after \x.
 If two outboxes both have a failed event 42, the second has the id 42#from:<source>.`,
+		Example: `  walrelay inbox show 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
 				return cli.Usagef("specify one event by its id, as shown by walrelay inbox list\nsee: %s --help", cmd.CommandPath())

@@ -91,7 +91,7 @@ func printList(w io.Writer, inbox outbox.Table, events []*event, sum totals, all
 
 		lines[i].Error = e.cause()
 		lines[i].Cells = []string{e.StoredAt.UTC().Format(printer.MinuteLayout), printer.Escape(e.Consumer), printer.Clip(display.Key(e.Key), 16),
-			string(e.Reason), printer.Clip(printer.Dash(e.Topic), 32), printer.Dash(tries), printer.Dash(blocks), printer.Escape(e.EventID)}
+			display.Reason(e.Reason), printer.Clip(printer.Dash(e.Topic), 32), printer.Dash(tries), printer.Dash(blocks), printer.Escape(e.EventID)}
 	}
 
 	table := display.Table{Header: []string{"SINCE (UTC)", "CONSUMER", "KEY", "REASON", "TOPIC", "TRIES", "BLOCKS", "EVENT ID"}}

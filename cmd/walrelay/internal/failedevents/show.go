@@ -71,8 +71,8 @@ func printEvent(w io.Writer, inbox outbox.Table, e *event, record []deadletter.F
 
 	err := display.Properties(w, [][2]string{
 		{"consumer", e.Consumer},
-		{"dead-lettered", display.Since(e.StoredAt)},
-		{"reason", string(e.Reason)},
+		{"failed", display.Since(e.StoredAt)},
+		{"reason", display.Reason(e.Reason)},
 		{"error", e.Error},
 		{"tried", tried},
 		{"topic", e.Topic},

@@ -17,10 +17,14 @@ func Command() *cobra.Command {
 		Short:       "Check the liveness or readiness of the relay on HTTP_ADDR",
 		Annotations: cli.ActsOn(cli.RunningRelay),
 		Long: `Checks the liveness (/healthz) or, with --ready, the readiness (/readyz) of the relay on HTTP_ADDR.
-It is meant for containers without a shell. The exit code is 1 if the check fails, or if the relay
-serves a different table or database than the environment specifies.
+It is meant for containers without a shell.
+
+The exit code is 1 if the check fails, or if the relay serves a different table or database than the
+environment specifies.
 
 Restart containers on failed liveness only: the relay recovers from an outage by itself.`,
+		Example: `  walrelay healthcheck
+  walrelay healthcheck --ready`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := client.Load()

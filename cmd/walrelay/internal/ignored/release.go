@@ -29,9 +29,10 @@ func ReleaseCommand() *cobra.Command {
 		Use:         "release-ignored",
 		Short:       "Let retention delete the rows that were inserted as published",
 		Annotations: cli.ActsOn(cli.OneTable),
-		Long: `A row that is inserted with a published_at is never sent, so OUTBOX_RETENTION keeps it. This command
-counts such rows, and lets retention delete them once they expire. Later ones are kept again, unless
-the last release had --always. It writes to walrelay_state, so run it with the relay's environment.`,
+		Long: `Counts the rows that were inserted with a published_at, and lets retention delete them once they expire.
+
+Such a row is never sent, so OUTBOX_RETENTION otherwise keeps it. Later ones are kept again, unless the
+last release had --always. The command writes to walrelay_state, so run it with the relay's environment.`,
 		Example: `  walrelay release-ignored
   walrelay release-ignored --always --yes`,
 		Args: cli.NoArgs,

@@ -16,10 +16,12 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "debezium FILE",
 		Short: "Translate a Debezium outbox connector into walrelay settings",
-		Long: `Reads a Kafka Connect connector (REST JSON, also with ?expand=info; a curl command or .http file;
+		Long: `Translates the configuration of a Debezium outbox connector into settings for walrelay.
+
+It reads a Kafka Connect connector (REST JSON, also with ?expand=info; a curl command or .http file;
 .properties; Strimzi YAML; MSK Connect's describe-connector) or Debezium Server's configuration
 (application.properties; DEBEZIUM_* variables), up to 1 MiB, or 64 KiB for a shell script; - is
-standard input. Prints the settings on standard output, and on standard error a report that classifies
+standard input. It prints the settings on standard output, and on standard error a report that classifies
 each property as translated, not needed, manual (you must do what it says) or unsupported. Secrets
 are named, but not printed.
 
@@ -69,6 +71,7 @@ cutover, pause and delete such a connector in Confluent Cloud.`,
 		Short:       "Translate a Debezium configuration into walrelay settings",
 		Annotations: cli.ActsOn(cli.NoPipeline),
 		Long:        "Translates the configuration of the relay that walrelay replaces, and reports any differences.",
+		Example:     `  walrelay import debezium connector.json > relay.env`,
 	}, cmd)
 }
 

@@ -27,6 +27,7 @@ func Command() *cobra.Command {
 		Short:       "Show or change the log level of a running relay",
 		Annotations: cli.ActsOn(cli.RunningRelay),
 		Long: `Changes the log level of the relay on HTTP_ADDR until it exits; LOG_LEVEL sets the initial level.
+
 The command sends SIGUSR1 (more) or SIGUSR2 (less), so run it as the relay's user, on the same host
 and in the same container. Anywhere else it fails without sending a signal.`,
 		Example: `  walrelay log-level debug

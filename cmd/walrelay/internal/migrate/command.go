@@ -28,9 +28,11 @@ func Command() *cobra.Command {
 		Use:         "migrate",
 		Short:       "Create the outbox table and its publication: up, status, print, role, mark, inbox",
 		Annotations: cli.ActsOn(cli.EachTable),
-		Long: `Creates the outbox table, its publication, and the relay's state and dead-letter tables. Names follow
-OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. Only "migrate mark" adds columns to an existing
-outbox. "migrate up" replaces the check constraint on the headers that an earlier release has created.
+		Long: `Creates the outbox table, its publication, and the relay's state and dead-letter tables.
+
+Names follow OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. Only "migrate mark" adds columns to
+an existing outbox. "migrate up" replaces the check constraint on the headers that an earlier release has
+created.
 
 Run it as a role with CREATE on the schema and the database. The relay needs fewer privileges: see
 "walrelay migrate role".`,
@@ -49,6 +51,7 @@ func newUpCommand() *cobra.Command {
 		Use:   "up",
 		Short: "Apply pending migrations",
 		Long: `Applies each pending migration in its own transaction. It is safe to run repeatedly or concurrently.
+
 Objects that you created yourself are reported and left unchanged. The state and dead-letter tables are
 repaired if an ORM has rebuilt them without their identity column, keys, defaults or time zones.
 
@@ -71,6 +74,8 @@ use "walrelay migrate inbox". Functions of an earlier release that let a caller 
 replaced even without --functions.
 
 With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced/logical-messages.md.`,
+		Example: `  DATABASE_URL=$ADMIN walrelay migrate up
+  DATABASE_URL=$ADMIN walrelay migrate up --functions`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return withDatabase(cmd, func(ctx context.Context, conn *pgx.Conn, cfg config.Config, o migrations.Options) error {
@@ -94,9 +99,11 @@ With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced
 
 func newStatusCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "status",
-		Short: "List applied and pending migrations",
-		Args:  cli.NoArgs,
+		Use:     "status",
+		Short:   "List applied and pending migrations",
+		Long:    `Lists the migrations, and shows which of them the database has.`,
+		Example: `  walrelay migrate status`,
+		Args:    cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return withDatabase(cmd, func(ctx context.Context, conn *pgx.Conn, _ config.Config, o migrations.Options) error {
 				steps, err := migrations.Status(ctx, conn, o)
@@ -178,7 +185,9 @@ func newRoleCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "role",
 		Short: "Print the SQL for a least-privilege role; needs no database",
-		Long: `Prints the SQL that creates a role for the relay, with the privileges that RELAY_AFTER_PUBLISH needs:
+		Long: `Prints the SQL that creates a role for the relay, with only the privileges that its settings need.
+
+The privileges depend on RELAY_AFTER_PUBLISH:
 
   mark     LOGIN REPLICATION, CONNECT, USAGE, SELECT, UPDATE of published_at and the OUTBOX_PUBLISHED columns
   delete   the same, and DELETE

@@ -17,12 +17,14 @@ func newInboxCommand() *cobra.Command {
 		Short:       "Print the SQL of a consumer's deduplication inbox; needs no database",
 		Annotations: cli.ActsOn(cli.NoPipeline),
 		Long: `Prints the SQL that installs or upgrades the inbox in a consumer's database, which needs no outbox.
-Claims, dead letters and grants are preserved. "walrelay migrate up --functions" also installs it.
+Claims, failed events and grants are preserved. "walrelay migrate up --functions" also installs it.
+
+The inbox has these functions:
 
   inbox_claim(consumer, event_id, topic, key, source)   true if new; call it in the effect's transaction
-  inbox_set_aside(…)                                    dead-letters an event and blocks its key
-  inbox_next(consumer, after)                           returns the next dead letter to retry
-  inbox_backlog(consumer)                               counts the dead letters, and gives the oldest's age
+  inbox_set_aside(…)                                    stores a failed event and blocks its key
+  inbox_next(consumer, after)                           returns the next failed event to retry
+  inbox_backlog(consumer)                               counts the failed events, with the oldest's age
   inbox_prune_consumer(consumer, older_than)            deletes one consumer's old claims
   inbox_prune(older_than)                               deletes the old claims of all consumers
   inbox_positions(…), inbox_lost_events(…)              let the Go consumer rewind after a restore
@@ -37,7 +39,7 @@ table, a claim in autocommit mode raises no error, so take care to call it in th
 inbox_set_aside takes (consumer, event_id, topic, key, payload, headers, reason). The prune functions
 delete up to 10,000 claims, or as many as their last argument "most" says, and return the number.
 
-"walrelay inbox" lists, shows and discards the dead letters.`,
+"walrelay inbox" lists, shows and discards the failed events.`,
 		Example: `  walrelay migrate inbox | psql "$DATABASE_URL" -v ON_ERROR_STOP=1
   walrelay migrate inbox --table billing.handled_events | psql "$DATABASE_URL"`,
 		Args: cli.NoArgs,

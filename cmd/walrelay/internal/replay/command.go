@@ -52,7 +52,7 @@ Consumers that deduplicate by event id ignore replayed events.
 On a compacted topic, a replayed event supersedes newer records of its key, including tombstones.
 The command warns about such topics. Use --topic to publish elsewhere.
 
-The relay can keep running. A replay skips pending and dead-lettered rows, and does not write to
+The relay can keep running. A replay skips pending rows and dead letters, and does not write to
 the database.
 
 After Ctrl-C, SIGTERM, SIGHUP or an error, it waits for records in flight and prints how to resume.

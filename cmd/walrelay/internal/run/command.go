@@ -21,11 +21,12 @@ func Command(version string) *cobra.Command {
 		Use:         "run",
 		Short:       "Run the relay until SIGTERM or SIGINT",
 		Annotations: cli.ActsOn(cli.AllPipelines),
-		Long: `Publishes committed outbox rows until SIGTERM or SIGINT. A stream that has almost caught up then
-reads on for up to 3 seconds, and can publish further events. The relay waits up to
-RELAY_SHUTDOWN_TIMEOUT for Kafka to acknowledge in-flight records, confirms them and exits. A second
-signal ends the wait. Unconfirmed events are redelivered after the next start, so even kill -9 causes
-duplicates at worst, never loss.
+		Long: `Publishes committed outbox rows until SIGTERM or SIGINT.
+
+After the signal, a stream that has almost caught up reads on for up to 3 seconds, and can publish
+further events. The relay waits up to RELAY_SHUTDOWN_TIMEOUT for Kafka to acknowledge in-flight
+records, confirms them and exits. A second signal ends the wait. Unconfirmed events are redelivered
+after the next start, so even kill -9 causes duplicates at worst, never loss.
 
 HTTP_ADDR serves / (status page), /metrics, /healthz (liveness) and /readyz (readiness).
 "walrelay config" lists all settings. With RELAY_PIPELINES or OUTBOX_TABLES, one process publishes

@@ -40,9 +40,11 @@ required if standard input is not a terminal.`,
 
 func newCreateCommand() *cobra.Command {
 	return slotChange(&cobra.Command{
-		Use:   "create",
-		Short: "Create the relay's slot (REPLICATION_SLOT)",
-		Args:  cli.NoArgs,
+		Use:     "create",
+		Short:   "Create the relay's slot (REPLICATION_SLOT)",
+		Long:    `Creates the relay's slot (REPLICATION_SLOT), which the relay otherwise does when it first starts.`,
+		Example: `  walrelay slot create`,
+		Args:    cli.NoArgs,
 	}, func(ctx context.Context, planner *slot.Planner, _ []string) (slot.Plan, error) {
 		return planner.Create(ctx)
 	})
@@ -61,6 +63,8 @@ events are lost if they are logical messages, or if the application has deleted 
 name another program's slot, that program loses the changes that it has not read.
 
 The exit code is 1 if the slot does not exist. A relay that has only polled has none.`,
+		Example: `  walrelay slot drop
+  walrelay slot drop old_debezium --yes`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 {
 				return cli.Usagef("walrelay slot drop takes one slot at a time")

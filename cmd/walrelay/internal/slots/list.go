@@ -25,7 +25,9 @@ func newListCommand() *cobra.Command {
 		Short:       "List the server's slots with their lag and retained WAL",
 		Annotations: cli.ActsOn(cli.AllTables),
 		Long:        `Lists the server's replication slots with their lag and retained WAL.`,
-		Args:        cli.NoArgs,
+		Example: `  walrelay slot list
+  walrelay slot list --json`,
+		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cli.ActsOnFleet(cmd.Context()) {
 				all, err := listFleetSlots(cmd.Context())

@@ -19,6 +19,7 @@ func Command(version string) *cobra.Command {
 		Short:       "Print version, commit and Go release",
 		Annotations: cli.ActsOn(cli.NoPipeline),
 		Args:        cli.NoArgs,
+		Example:     `  walrelay version`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "walrelay %s (%s %s/%s)\n", version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 			return err

@@ -87,13 +87,24 @@ func (t *Table) writeCells(text *strings.Builder, cells []string) {
 	text.WriteString(cells[len(t.widths)] + "\n")
 }
 
+// Reason returns the word for a reason in text output. The stored value remains in SQL, JSON, flags and metrics.
+func Reason(reason settle.DeadLetterReason) string {
+	switch reason {
+	case settle.Poison:
+		return "error"
+	case settle.Blocked:
+		return "blocked"
+	}
+	return printer.Escape(string(reason))
+}
+
 // Groups prints what a request would cover. groups has the largest first.
 func Groups(w io.Writer, request string, groups []deadletter.Group) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(table, "TO %s\tREASON\tTOPIC\n", strings.ToUpper(request))
 	listed := min(len(groups), MaxResultLines)
 	for _, g := range slices.Concat(groups[:listed], mergeByReason(groups[listed:])) {
-		fmt.Fprintf(table, "%d\t%s\t%s\n", g.Rows, printer.Escape(string(g.Reason)), printer.Escape(printer.Dash(g.Topic)))
+		fmt.Fprintf(table, "%d\t%s\t%s\n", g.Rows, Reason(g.Reason), printer.Escape(printer.Dash(g.Topic)))
 	}
 
 	if err := table.Flush(); err != nil {
