@@ -63,7 +63,7 @@ func (s *session) encodingRemedy(to pglogrepl.LSN) string {
 
 	// The command reads the rows, and would fail at the same text.
 	return skip + "; then correct or delete the row in the table, and run " + s.outbox.Command("slot recover") +
-		" (docs/operate/slot.md#wal-that-cannot-be-decoded)"
+		" (docs/advanced/without-marks.md#a-row-that-cannot-be-decoded)"
 }
 
 // drainBefore publishes and settles the events before the undecodable WAL. Only if that succeeds

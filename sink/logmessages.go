@@ -19,7 +19,8 @@ const (
 	logProduced = "produced"
 
 	// This message announces a metadata refresh. Its first field contains the other two texts if the previous one
-	// has failed, and if that was for a missing partition; see refreshFailures.
+	// has failed, and if that was for a missing partition. The sink replaces a client that keeps asking for a
+	// deleted topic; see refreshFailures.
 	logMetadataUpdate   = "metadata update triggered"
 	logInnerErrors      = "inner errors"
 	logMissingPartition = "missing a partition"

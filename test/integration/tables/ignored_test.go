@@ -38,15 +38,17 @@ var (
 	insertRestored = insertWith(1, "now() - interval '25 hours', now() - interval '25 hours'")
 )
 
-// rescueSQL returns the statements of the runbook that publish the rows 101 to 200: without keep, and with it.
+// rescueSQL returns the statements of the manual that publish the rows 101 to 200: without keep, and with it.
 func rescueSQL(t *testing.T) (update, insert string) {
-	page, err := os.ReadFile("../../../docs/operate/runbook.md")
-	if err != nil {
-		t.Fatal(err)
+	statement := func(path, heading string) string {
+		page, err := os.ReadFile("../../../docs/" + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, section, _ := strings.Cut(string(page), heading)
+		return strings.TrimPrefix(strings.Split(section, "```")[1], "sql")
 	}
-	_, section, _ := strings.Cut(string(page), "## OutboxRowsIgnored")
-	blocks := strings.Split(section, "```")
-	return strings.TrimPrefix(blocks[1], "sql"), strings.TrimPrefix(blocks[3], "sql")
+	return statement("operate/runbook.md", "## OutboxRowsIgnored"), statement("advanced/without-marks.md", "## Missing events without a gap")
 }
 
 func TestStreamCountsIgnoredRows(t *testing.T) {

@@ -22,6 +22,9 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
+// To renew the recording, unpack Maven's io.debezium:debezium-server-dist (782 MB), set JAVA_HOME to a JDK 25, and run
+//
+//	go test ./test/integration/upgrades -run DebeziumServer -record-server /path/to/debezium-server
 var serverHome = flag.String("record-server", "", "rewrite testdata/server/*.records with the Debezium Server that is unpacked in this `directory`")
 
 const (
