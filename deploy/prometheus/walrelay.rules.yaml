@@ -325,3 +325,48 @@ groups:
           summary: 'The p95 batch cycle of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} takes {{ $value | humanizeDuration }}'
           description: 'For the latency of each stage, run: walrelay status'
           runbook: docs/operate/runbook.md#outboxtickslow
+
+  # A Go consumer is identified by the labels job and consumer. It has these metrics only if Consumer.Registry is set.
+  - name: walrelay-inbox
+    rules:
+      - alert: InboxFailedEventsWait
+        # Every replica reports the same age. The range bridges a restart.
+        expr: max by (namespace, job, consumer) (last_over_time(walrelay_inbox_oldest_dead_letter_seconds[2m])) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A failed event of the consumer {{ $labels.consumer }} in {{ $labels.job }} has waited for {{ $value | humanizeDuration }}'
+          description: "For the blocked keys and their errors, run with the consumer's DATABASE_URL: walrelay inbox list"
+          runbook: docs/operate/runbook.md#inboxfailedeventswait
+
+      - alert: InboxConsumerStalled
+        # One stalled replica stops its partitions. The offset ignores a rollout, in which each replica in turn is briefly not ready.
+        # The second condition matches a consumer that ran within the last day, and now has no ready replica.
+        expr: |
+          max by (namespace, job, consumer) (walrelay_inbox_ready == 0 and walrelay_inbox_ready offset 1m == 0)
+          or max by (namespace, job, consumer) (max_over_time(walrelay_inbox_ready[1d]))
+             unless max by (namespace, job, consumer) (walrelay_inbox_ready) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The consumer {{ $labels.consumer }} in {{ $labels.job }} is stalled or not running'
+          description: "For the cause, read the consumer's log, or the error of its method Ready."
+          runbook: docs/operate/runbook.md#inboxconsumerstalled
+
+      - alert: InboxEventsSkipped
+        # These counters usually rise before a process is first scraped, which increase() cannot see. So any count matches,
+        # unless it is the same as an hour ago. The range of last_over_time bridges failed scrapes at that time.
+        expr: |
+          max by (namespace, job, consumer, reason) (
+            increase(walrelay_inbox_records_skipped_total[1h]) > 0
+            or max_over_time(walrelay_inbox_records_skipped_total[1h]) > 0
+               unless max_over_time(walrelay_inbox_records_skipped_total[1h]) == last_over_time(walrelay_inbox_records_skipped_total[1h] offset 1h))
+          or max by (namespace, job, consumer, result) (
+            increase(walrelay_inbox_rewinds_total{result="refused"}[1h]) > 0
+            or max_over_time(walrelay_inbox_rewinds_total{result="refused"}[1h]) > 0
+               unless max_over_time(walrelay_inbox_rewinds_total[1h]) == last_over_time(walrelay_inbox_rewinds_total[1h] offset 1h))
+        labels: {severity: critical}
+        annotations:
+          summary: 'The consumer {{ $labels.consumer }} in {{ $labels.job }} has {{ with $labels.reason }}skipped events: {{ . }}{{ else }}not rewound, although its database has lost events{{ end }}'
+          description: "The consumer's log names the partitions. The fix depends on the cause, so follow the runbook."
+          runbook: docs/operate/runbook.md#inboxeventsskipped

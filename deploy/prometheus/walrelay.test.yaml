@@ -546,3 +546,138 @@ tests:
           - {labels: '{instance="standby",slot_name="walrelay_leftover"}', value: 1}
           - {labels: '{instance="standby",slot_name="walrelay_only_here"}', value: 1}
           - {labels: '{instance="primary",slot_name="walrelay_stopped"}', value: 1}
+
+  - name: healthy consumers raise no alert, nor does one of their replicas that is down
+    interval: 1m
+    input_series:
+      - {series: 'outbox_led{job="shop"}', values: '1x30'}
+      - {series: 'walrelay_build_info{job="shop"}', values: '1x30'}
+      - {series: 'up{job="app",instance="a"}', values: '1x30'}
+      - {series: 'up{job="app",instance="b"}', values: '1x4 0x25'}
+      - {series: 'walrelay_inbox_ready{job="app",instance="a",consumer="billing"}', values: '0 1x9 0 0 1x17'}
+      - {series: 'walrelay_inbox_ready{job="app",instance="b",consumer="billing"}', values: '1x4 stale'}
+      - {series: 'walrelay_inbox_oldest_dead_letter_seconds{job="app",instance="a",consumer="billing"}', values: '0+60x4 0x25'}
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",instance="a",consumer="billing",reason="deleted"}', values: '0x30'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",instance="a",consumer="billing",result="refused"}', values: '0x30'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",instance="a",consumer="billing",result="rewound"}', values: '0x9 3x20'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",instance="a",consumer="billing",result="unchecked"}', values: '3x30'}
+    promql_expr_test:
+      - {eval_time: 30m, expr: 'count_over_time(ALERTS{alertstate="firing"}[30m])'}
+
+  - name: failing relays raise no alert of a consumer
+    interval: 1m
+    input_series:
+      - {series: 'outbox_led{job="shop"}', values: '1x9 stale'}
+      - {series: 'outbox_set_aside{job="shop",reason="poison"}', values: '1x9 stale'}
+      - {series: 'up{job="shop"}', values: '1x9 0x20'}
+    promql_expr_test:
+      - eval_time: 30m
+        expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[30m]))
+        exp_samples:
+          - {labels: '{alertname="OutboxEventsSetAside"}', value: 1}
+          - {labels: '{alertname="OutboxNobodyLeads"}', value: 1}
+
+  - name: a failed event waits during a restart of both replicas, and is then handled
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_inbox_oldest_dead_letter_seconds{job="app",instance="a",consumer="billing"}', values: '0+60x9 stale 660 720 0x5'}
+      - {series: 'walrelay_inbox_oldest_dead_letter_seconds{job="app",instance="b",consumer="billing"}', values: '0+60x9 stale 660 720 0x5'}
+      - {series: 'walrelay_inbox_oldest_dead_letter_seconds{job="app",instance="a",consumer="mail"}', values: '0x18'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: InboxFailedEventsWait}
+      - eval_time: 10m
+        alertname: InboxFailedEventsWait
+        exp_alerts:
+          - exp_labels: {job: app, consumer: billing, severity: warning}
+            exp_annotations:
+              summary: A failed event of the consumer billing in app has waited for 9m 0s
+              description: "For the blocked keys and their errors, run with the consumer's DATABASE_URL: walrelay inbox list"
+              runbook: docs/operate/runbook.md#inboxfailedeventswait
+      - {eval_time: 13m, alertname: InboxFailedEventsWait}
+
+  - name: one replica of a consumer hangs, and recovers
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_inbox_ready{namespace="shop",job="app",instance="a",consumer="billing"}', values: '1x15'}
+      - {series: 'walrelay_inbox_ready{namespace="shop",job="app",instance="b",consumer="billing"}', values: '1 0x9 1x4'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: InboxConsumerStalled}
+      - eval_time: 7m
+        alertname: InboxConsumerStalled
+        exp_alerts:
+          - exp_labels: {namespace: shop, job: app, consumer: billing, severity: critical}
+            exp_annotations:
+              summary: The consumer billing in app is stalled or not running
+              description: "For the cause, read the consumer's log, or the error of its method Ready."
+              runbook: docs/operate/runbook.md#inboxconsumerstalled
+      - {eval_time: 11m, alertname: InboxConsumerStalled}
+
+  - name: a consumer that is gone or keeps exiting is stalled, but one in a long rollout is not
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_inbox_ready{job="app",instance="a",consumer="gone"}', values: '1 stale'}
+      - {series: 'walrelay_inbox_ready{job="app",instance="a",consumer="exits"}', values: '0 stale _ 0 stale _ 0 stale'}
+      - {series: 'walrelay_inbox_ready{job="app",instance="a",consumer="rollout"}', values: '0 1 1 0 1 1 0 1 1'}
+      - {series: 'walrelay_inbox_ready{job="app",instance="b",consumer="rollout"}', values: '1 0 1 1 0 1 1 0 1'}
+      - {series: 'walrelay_inbox_ready{job="app",instance="c",consumer="rollout"}', values: '1 1 0 1 1 0 1 1 0'}
+    promql_expr_test:
+      - eval_time: 8m
+        expr: sum by (consumer) (ALERTS{alertname="InboxConsumerStalled",alertstate="firing"})
+        exp_samples:
+          - {labels: '{consumer="gone"}', value: 1}
+          - {labels: '{consumer="exits"}', value: 1}
+
+  - name: a consumer skips events and refuses a rewind
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="billing",reason="deleted"}', values: '0 20x70'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="billing",result="refused"}', values: '0 3x70'}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: InboxEventsSkipped}
+      - eval_time: 1m
+        alertname: InboxEventsSkipped
+        exp_alerts:
+          - exp_labels: {job: app, consumer: billing, reason: deleted, severity: critical}
+            exp_annotations:
+              summary: 'The consumer billing in app has skipped events: deleted'
+              description: "The consumer's log names the partitions. The fix depends on the cause, so follow the runbook."
+              runbook: docs/operate/runbook.md#inboxeventsskipped
+          - exp_labels: {job: app, consumer: billing, result: refused, severity: critical}
+            exp_annotations:
+              summary: The consumer billing in app has not rewound, although its database has lost events
+              description: "The consumer's log names the partitions. The fix depends on the cause, so follow the runbook."
+              runbook: docs/operate/runbook.md#inboxeventsskipped
+      - {eval_time: 62m, alertname: InboxEventsSkipped}
+
+  - name: a count raises the alert for an hour even if it precedes the first scrape, and an old count does not raise it again
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="new",reason="deleted"}', values: '_x130 5x109'}
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="exits",reason="deleted"}', values: '_x130 5 stale'}
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="was-stopped",reason="deleted"}', values: '0x9 stale _x119 5x109'}
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="same-after-a-stop",reason="deleted"}', values: '5x9 stale _x119 5x109'}
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="fewer-after-a-restart",reason="deleted"}', values: '9x129 5x109'}
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="same-after-a-restart",reason="deleted"}', values: '5x128 0 5x109'}
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="no-more-after-a-restart",reason="deleted"}', values: '5x129 0x109'}
+      - {series: 'walrelay_inbox_records_skipped_total{job="app",consumer="scrapes-failed",reason="deleted"}', values: '5x79 stale _x19 5x139'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="new",result="refused"}', values: '_x130 5x109'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="exits",result="refused"}', values: '_x130 5 stale'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="was-stopped",result="refused"}', values: '0x9 stale _x119 5x109'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="same-after-a-stop",result="refused"}', values: '5x9 stale _x119 5x109'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="fewer-after-a-restart",result="refused"}', values: '9x129 5x109'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="same-after-a-restart",result="refused"}', values: '5x128 0 5x109'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="no-more-after-a-restart",result="refused"}', values: '5x129 0x109'}
+      - {series: 'walrelay_inbox_rewinds_total{job="app",consumer="scrapes-failed",result="refused"}', values: '5x79 stale _x19 5x139'}
+    promql_expr_test:
+      - {eval_time: 125m, expr: 'ALERTS{alertname="InboxEventsSkipped"}'}
+      - eval_time: 185m
+        expr: sum by (consumer) (ALERTS{alertname="InboxEventsSkipped"})
+        exp_samples:
+          - {labels: '{consumer="new"}', value: 2}
+          - {labels: '{consumer="exits"}', value: 2}
+          - {labels: '{consumer="was-stopped"}', value: 2}
+          - {labels: '{consumer="same-after-a-stop"}', value: 2}
+          - {labels: '{consumer="fewer-after-a-restart"}', value: 2}
+          - {labels: '{consumer="same-after-a-restart"}', value: 2}
+      - {eval_time: 235m, expr: 'count_over_time(ALERTS{alertname="InboxEventsSkipped"}[40m])'}
+      - {eval_time: 235m, expr: 'count_over_time(ALERTS{consumer=~"no-more-after-a-restart|scrapes-failed"}[170m])'}
