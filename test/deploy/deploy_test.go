@@ -13,10 +13,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/config"
+	"walrelay/inbox"
 	"walrelay/relay"
 	"walrelay/test/harness"
 )
@@ -61,7 +63,7 @@ func (n names) MustRegister(all ...prometheus.Collector) {
 	}
 }
 
-// metrics returns the names of all of the relay's metrics.
+// metrics returns the names of all metrics of the relay and the Go consumer.
 func metrics(t *testing.T) map[string]bool {
 	t.Helper()
 	cfg, _, err := config.Load([]string{"DATABASE_URL=postgres://localhost/shop", "KAFKA_BROKERS=localhost:9092", "OUTBOX_RETENTION=1h"})
@@ -84,32 +86,51 @@ func metrics(t *testing.T) map[string]bool {
 	if err := r.Run(over); err != nil { // with a cancelled context, Run only closes the Kafka client
 		t.Fatal(err)
 	}
+
+	claims, err := inbox.New(noDatabase{}, inbox.Config{Consumer: "billing"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	consumer := inbox.Consumer[pgx.Tx]{Inbox: claims, Registry: n, Log: slog.New(slog.DiscardHandler),
+		Handle: func(context.Context, pgx.Tx, inbox.Event) error { return nil }}
+	if err := consumer.Run(over, kgo.Dialer(nowhere), kgo.ConsumeTopics("orders")); err != nil {
+		t.Fatal(err)
+	}
 	return n.all
 }
 
+type noDatabase struct{}
+
+func (noDatabase) Begin(context.Context) (pgx.Tx, error) { return nil, net.ErrClosed }
+
 var metric = regexp.MustCompile(`\b(?:outbox|walrelay|process)_[a-z_]+`)
+
+type panel struct {
+	Title   string
+	GridPos struct{ X, Y, W, H int }
+	Targets []struct{ Expr string }
+	Panels  []panel // of a collapsed row
+}
 
 func TestEveryMetricExists(t *testing.T) {
 	known := metrics(t)
-	var board struct {
-		Panels []struct {
-			Title   string
-			GridPos struct{ X, Y, W, H int }
-			Targets []struct{ Expr string }
-		}
-	}
+	var board struct{ Panels []panel }
 	if err := json.Unmarshal([]byte(read(t, dashboard)), &board); err != nil {
 		t.Fatal(err)
 	}
 
-	exprs := []string{read(t, rules)}
-	cells := map[[2]int]string{}
+	var panels []panel
 	for _, p := range board.Panels {
-		// The dashboard must fit one screen of 24 by 24 grid cells.
+		// With its rows collapsed, the dashboard must fit one screen of 24 by 24 grid cells.
 		if g := p.GridPos; g.X+g.W > 24 || g.Y+g.H > 24 {
 			t.Errorf("panel %q leaves the screen: %+v", p.Title, g)
 		}
+		panels = append(append(panels, p), p.Panels...)
+	}
 
+	exprs := []string{read(t, rules)}
+	cells := map[[2]int]string{}
+	for _, p := range panels {
 		for x := p.GridPos.X; x < p.GridPos.X+p.GridPos.W; x++ {
 			for y := p.GridPos.Y; y < p.GridPos.Y+p.GridPos.H; y++ {
 				if other := cells[[2]int{x, y}]; other != "" {
@@ -119,7 +140,7 @@ func TestEveryMetricExists(t *testing.T) {
 			}
 		}
 
-		if len(p.Targets) == 0 {
+		if len(p.Targets) == 0 && len(p.Panels) == 0 {
 			t.Errorf("panel %q shows nothing", p.Title)
 		}
 		for _, target := range p.Targets {
@@ -139,12 +160,12 @@ func TestEveryMetricExists(t *testing.T) {
 	}
 }
 
-// Every alert suggests a command and links to a runbook section.
+// Every alert links to a runbook section, and suggests a command or, if none can see the problem, the consumer's log.
 func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 	text := read(t, rules)
 	runbook := read(t, "../../docs/operate/runbook.md")
 	alerts := strings.Split(text, "- alert: ")[1:]
-	if len(alerts) != 29 {
+	if len(alerts) != 32 {
 		t.Errorf("%d alerts", len(alerts))
 	}
 
@@ -153,7 +174,7 @@ func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 		if !strings.Contains(rest, "runbook: docs/operate/runbook.md#"+strings.ToLower(name)+"\n") || !strings.Contains(runbook, "\n## "+name+"\n") {
 			t.Errorf("%s has no section in docs/operate/runbook.md", name)
 		}
-		if !regexp.MustCompile(`description: .*walrelay (status|dead-letter|audit|doctor)`).MatchString(rest) {
+		if !regexp.MustCompile(`description: .*(walrelay (status|dead-letter|audit|doctor|inbox)|consumer's log)`).MatchString(rest) {
 			t.Errorf("%s names no command", name)
 		}
 	}

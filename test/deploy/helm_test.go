@@ -178,7 +178,7 @@ func TestChartAddsSidecarsAndCABundle(t *testing.T) {
 func TestChartLinksAlertsToTheRunbook(t *testing.T) {
 	harness.Only(t, harness.Packaging)
 	rendered := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)
-	if got, want := strings.Count(rendered, "runbook: https://wiki.example.com/runbook#outbox"), strings.Count(read(t, rules), "- alert:"); got != want {
+	if got, want := strings.Count(rendered, "runbook: https://wiki.example.com/runbook#"), strings.Count(read(t, rules), "- alert:"); got != want {
 		t.Errorf("%d alerts have the runbook's URL, want %d", got, want)
 	}
 }

@@ -3,7 +3,6 @@ package operations
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -22,7 +21,7 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// TestIncidents fails if some rule or dashboard query has shown no incident.
+// TestIncidents fails if some rule or dashboard query for the relay has shown no incident.
 func TestIncidents(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs servers: not with -short")
@@ -61,10 +60,22 @@ func TestIncidents(t *testing.T) {
 		return
 	}
 
-	wanted := slices.Collect(maps.Keys(w.queries))
+	w.checkCoverage(t, rules, func(expr string) bool { return !usesConsumerMetrics(expr) })
+}
+
+// checkCoverage fails unless the incidents have covered the rules and queries whose expressions are selected.
+func (w *world) checkCoverage(t *testing.T, rules ruleFile, selected func(expr string) bool) {
+	var wanted []string
+	for name, expr := range w.queries {
+		if selected(expr) {
+			wanted = append(wanted, name)
+		}
+	}
 	for _, g := range rules.Groups {
 		for _, r := range g.Rules {
-			wanted = append(wanted, r.Alert+" "+r.Labels["severity"])
+			if selected(r.Expr) {
+				wanted = append(wanted, r.Alert+" "+r.Labels["severity"])
+			}
 		}
 	}
 
@@ -90,6 +101,15 @@ type world struct {
 	covered    sync.Map          // names of queries, and of rules with their severity
 }
 
+type panel struct {
+	Title, Type string
+	Targets     []struct {
+		RefID, Expr string
+		Instant     bool
+	}
+	Panels []panel // of a collapsed row
+}
+
 // readDashboard returns the queries by name: "tile TITLE", "graph TITLE REFID" or "variable NAME".
 func readDashboard(t *testing.T) map[string]string {
 	var board struct {
@@ -99,13 +119,7 @@ func readDashboard(t *testing.T) map[string]string {
 				Query      json.RawMessage
 			}
 		}
-		Panels []struct {
-			Title, Type string
-			Targets     []struct {
-				RefID, Expr string
-				Instant     bool
-			}
-		}
+		Panels []panel
 	}
 
 	text, err := os.ReadFile("../../../deploy/grafana/walrelay.json")
@@ -116,8 +130,13 @@ func readDashboard(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 
-	queries := map[string]string{}
+	var panels []panel
 	for _, p := range board.Panels {
+		panels = append(append(panels, p), p.Panels...)
+	}
+
+	queries := map[string]string{}
+	for _, p := range panels {
 		for _, target := range p.Targets {
 			name := "graph " + p.Title + " " + target.RefID
 			if p.Type == "stat" {
@@ -223,7 +242,7 @@ func empty(values []float64) bool { return len(values) == 0 }
 
 func (in *incident) expect(expr string, want condition) {
 	in.t.Helper()
-	expr = strings.NewReplacer("$job", in.job, "$pipeline", ".*", "$__rate_interval", "30m").Replace(expr)
+	expr = strings.NewReplacer("$job", in.job, "$pipeline", ".*", "$consumer", ".*", "$__rate_interval", "30m").Replace(expr)
 	in.await(func() (bool, string) {
 		values, labels, err := in.prometheus.query(expr)
 		return err == nil && want(values), fmt.Sprintf("%s returns %v for %v, error %v", expr, values, labels, err)

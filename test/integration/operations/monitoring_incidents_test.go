@@ -273,6 +273,7 @@ func relaysDie(in *incident) {
 	in.shows("tile Relays", is(2))
 	in.shows("tile Mode", is(1))
 	in.shows("variable job", above(0))
+	in.shows("variable consumer", empty)
 	leader.Kill(in.t)
 	in.fires("OutboxReplicaLost warning")
 	in.shows("tile Relays", is(1))

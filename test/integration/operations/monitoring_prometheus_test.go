@@ -33,7 +33,7 @@ const (
 
 var (
 	promDuration = regexp.MustCompile(`(\[|:|offset )(\d+[mhd])\b`)
-	ageThreshold = regexp.MustCompile(`(lag_seconds(?:\[\w+\]\))?\) > )(\d+)`)
+	ageThreshold = regexp.MustCompile(`((?:lag|dead_letter)_seconds(?:\[\w+\]\))?\) > )(\d+)`)
 )
 
 type ruleFile struct {
