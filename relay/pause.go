@@ -48,6 +48,7 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 
 		if p.Since.IsZero() {
 			s.shared.WaitContact.Clear()
+			s.unpausedAt.Store(new(time.Now()))
 			if !loggedAt.IsZero() { // the pause is gone: check that walrelay_state was not dropped
 				if err := s.tables.CheckWhilePaused(ctx, conn); err != nil {
 					return err

@@ -78,6 +78,9 @@ func (c *connectivity) connected() bool {
 	return c.mu.state == reachable
 }
 
+// ErrUntried is the cause that Reachable gives until the first request has succeeded or failed.
+var ErrUntried = errors.New("no broker has responded yet")
+
 // Reachable returns nil if Kafka is reachable, and otherwise the cause and a suggested fix. Closing idle connections
 // does not change the result.
 func (p *Producer) Reachable() error {
@@ -89,7 +92,7 @@ func (p *Producer) Reachable() error {
 		return nil
 	}
 
-	cause := cmp.Or(c.mu.err, errors.New("no broker has responded yet"))
+	cause := cmp.Or(c.mu.err, ErrUntried)
 	hint := cmp.Or(c.hintLocked(c.mu.err), "check KAFKA_BROKERS and that the brokers are running")
 	return fmt.Errorf("kafka at %s cannot be reached: %w: %s", strings.Join(c.cfg.Brokers, ","), cause, hint)
 }

@@ -57,12 +57,12 @@ func (s *sample) catchingUp(snap Snapshot) bool {
 	resumed := lastOf(snap.Progress.Since, snap.KafkaSince)
 	inherited := time.Since(resumed) < catchUpGrace && s.At.Add(-s.behindBy()).Before(resumed)
 	cleared := s.Pending > 0 && snap.Progress.Published-s.Published >= s.Pending // since the sample
-	return snap.Progress.Leader && (inherited || cleared)
+	return !snap.Standby && (inherited || cleared)
 }
 
 // obstructed reports whether the relay has seen something that keeps it from catching up.
 func (s *sample) obstructed(snap Snapshot) bool {
-	disconnected := snap.DownSince != nil || snap.SourceErr != nil || snap.KafkaErr != nil
+	disconnected := snap.SourceErr != nil || snap.KafkaErr != nil
 	topicWaits := len(snap.UnavailableTopics) > 0 || len(delayCauses(snap, s)) > 0
 	slotBlocked := s.SlotLag != nil && s.SlotLag.Cause.Lasting
 	return disconnected || topicWaits || slotBlocked || snap.awaitsKafka() || snap.lockedFor() >= sampleInterval
@@ -86,7 +86,7 @@ func (s sample) updated(snap Snapshot) *sample {
 	switch {
 	case snap.PausedSince != nil:
 		s.Paused.Since = *snap.PausedSince
-	case p.Leader && p.Since.After(s.At):
+	case snap.UnpausedAt != nil && snap.UnpausedAt.After(s.At):
 		s.Paused.Since = time.Time{}
 	}
 

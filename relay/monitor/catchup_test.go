@@ -26,6 +26,9 @@ func TestCatchingUpNamesNoCause(t *testing.T) {
 	resumed := Progress{Leader: true, Since: secondsAgo(1), Counts: delivery.Counts{Unsettled: 5}}
 	running := Progress{Leader: true, Since: secondsAgo(600)}
 	outage := sink.Refusal{Reason: sink.Unreachable, At: secondsAgo(3)}
+	paused := func(s *sample) { s.Paused.Since = secondsAgo(99) }
+	leaderless := func(s *sample) { s.HasLeader = false }
+	blocked := func(s *sample) { s.SlotLag.Cause = slot.Stall{Text: "no standby", Lasting: true} }
 	shrinks := func(s *sample) { s.GainedAt = time.Now() }
 
 	for name, c := range map[string]struct {
@@ -34,20 +37,21 @@ func TestCatchingUpNamesNoCause(t *testing.T) {
 		cause  string // of the only action; empty if the relay is catching up
 	}{
 		"resumed":                   {snap: Snapshot{Progress: resumed}},
-		"sampled during the pause":  {snap: Snapshot{Progress: Progress{Leader: true, Since: secondsAgo(-1)}}, change: func(s *sample) { s.Paused.Since = secondsAgo(99) }},
+		"sampled during the pause":  {snap: Snapshot{Progress: resumed, UnpausedAt: new(secondsAgo(-9))}, change: paused},
 		"old WAL is decoded":        {snap: Snapshot{Progress: resumed}, change: func(s *sample) { s.SlotLag.Cause.Text = "a large transaction" }},
 		"Kafka is back":             {snap: Snapshot{Progress: running, KafkaSince: secondsAgo(2), OldestInFlight: 50 * time.Second, LastRejection: outage}},
 		"cleared since the sample":  {snap: Snapshot{Progress: Progress{Leader: true, Published: 100}}},
+		"switches the mode":         {snap: Snapshot{Progress: Progress{Since: secondsAgo(1)}, Switching: true, DownSince: new(secondsAgo(1))}},
 		"backlog shrinks":           {snap: Snapshot{Progress: running}, change: shrinks},
 		"standby sees it shrink":    {snap: Snapshot{Standby: true}, change: shrinks},
-		"standby finds the lock":    {snap: Snapshot{Standby: true, Progress: Progress{LastContact: secondsAgo(-1)}}, change: func(s *sample) { s.HasLeader = false }},
+		"standby finds the lock":    {snap: Snapshot{Standby: true, Progress: Progress{LastContact: secondsAgo(-9)}}, change: leaderless},
 		"standby sees no progress":  {snap: Snapshot{Standby: true}, cause: "the leader has not confirmed it"},
 		"unsettled rows, no lock":   {snap: Snapshot{Progress: Progress{Leader: true, Counts: resumed.Counts}}, cause: "working through a backlog"},
 		"a lock was seen":           {Snapshot{Progress: running, LockedRow: &delivery.LockedRow{Since: secondsAgo(9)}}, shrinks, "a lock keeps"},
 		"Kafka is down":             {Snapshot{Progress: resumed, KafkaErr: errors.New("refused")}, shrinks, "Kafka is unreachable"},
 		"Kafka does not respond":    {Snapshot{Progress: running, OldestInFlight: 20 * time.Second}, shrinks, "kafka does not respond"},
-		"paused since the sample":   {snap: Snapshot{PausedSince: new(time.Now())}, change: func(s *sample) { s.HasLeader = false }, cause: "Paused since"},
-		"a standby blocks the slot": {Snapshot{Progress: resumed}, func(s *sample) { s.SlotLag.Cause = slot.Stall{Text: "no standby", Lasting: true} }, "no standby"},
+		"paused since the sample":   {snap: Snapshot{PausedSince: new(time.Now())}, change: leaderless, cause: "Paused since"},
+		"a standby blocks the slot": {Snapshot{Progress: resumed}, blocked, "no standby"},
 	} {
 		sampled := backlogSample(100)
 		if c.change != nil {
@@ -88,12 +92,13 @@ func TestGain(t *testing.T) {
 
 func TestStallBlamesKafkaOnlyForALongWait(t *testing.T) {
 	inFlight := delivery.Counts{InFlight: 5}
+	running := Progress{Leader: true, Counts: inFlight}
 	outage := sink.Refusal{Reason: sink.Unreachable, At: secondsAgo(3)}
 	for want, snap := range map[string]Snapshot{
 		"a new session":              {Progress: Progress{Leader: true, Since: secondsAgo(1), Counts: inFlight, SessionError: &Failure{Text: "refused"}}},
-		"only just become reachable": {Progress: Progress{Leader: true, Counts: inFlight}, OldestInFlight: time.Hour, LastRejection: outage, KafkaSince: secondsAgo(1)},
-		"awaits their":               {Progress: Progress{Leader: true, Counts: inFlight}, OldestInFlight: time.Millisecond},
-		"kafka does not respond":     {Progress: Progress{Leader: true, Counts: inFlight}, OldestInFlight: time.Minute},
+		"only just become reachable": {Progress: running, OldestInFlight: time.Hour, LastRejection: outage, KafkaSince: secondsAgo(1)},
+		"awaits their":               {Progress: running, OldestInFlight: time.Millisecond},
+		"kafka does not respond":     {Progress: running, OldestInFlight: time.Minute},
 	} {
 		if got := stallCause(snap, nil); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)
@@ -113,5 +118,11 @@ func TestGapBetweenSessionsIsNoLackOfALeader(t *testing.T) {
 func TestSlotIsShownBeforeItIsSampled(t *testing.T) {
 	if s := statusOf(Snapshot{Progress: Progress{Leader: true}}, &sample{HasLeader: true}); s.Slot == nil {
 		t.Error("a streaming relay has no slot")
+	}
+}
+
+func TestKafkaIsNotBlamedBeforeTheFirstRequest(t *testing.T) {
+	if s := statusOf(Snapshot{KafkaErr: fmt.Errorf("kafka: %w", sink.ErrUntried)}, nil); s.Ready || len(s.ToDo) > 0 {
+		t.Errorf("ready is %t, and the actions are %v", s.Ready, s.ToDo)
 	}
 }

@@ -89,11 +89,15 @@ func (c contact) silent(p Progress, now time.Time) bool {
 	return c.missed(p, now) && !c.asked.IsZero() && now.Sub(c.asked) > answerGrace
 }
 
-// needsSample reports whether a sample should be taken early: the relay has begun to publish or to pause since
-// the last attempt, or the session has missed an answer. None of that happens to an idle relay.
-func (c contact) needsSample(sampled, p Progress, now time.Time) bool {
-	began := (p.Leader && !sampled.Leader) || (p.Paused && !sampled.Paused)
-	return began || (c.asked.IsZero() && c.missed(p, now))
+// needsSample reports whether a sample must show if a silence is the session's alone. Once one has, the next must
+// wait until the pacer allows it.
+func (c contact) needsSample(p Progress, now time.Time, allowed bool) bool {
+	return c.asked.IsZero() && c.missed(p, now) && (allowed || !c.answeredInPlace(p))
+}
+
+// answeredInPlace reports whether the sampler has had an answer since the session missed one.
+func (c contact) answeredInPlace(p Progress) bool {
+	return c.answered.Sub(p.LastContact) > p.ContactInterval
 }
 
 // outdates reports whether the sample after s is overdue.

@@ -22,19 +22,18 @@ func TestSilence(t *testing.T) {
 		progress                 Progress
 		sample, silent, outdated bool
 	}{
-		"healthy":                  {progress: standby(secondsAgo(1))},
-		"idle stream":              {progress: Progress{LastContact: secondsAgo(7), ContactInterval: 7 * time.Second}},
-		"stream is not read":       {progress: Progress{LastContact: secondsAgo(60)}},
-		"an answer is missed":      {progress: standby(secondsAgo(4)), sample: true},
-		"the sampler has asked":    {contact: contact{asked: secondsAgo(1)}, progress: standby(secondsAgo(5))},
-		"nobody gets an answer":    {contact: contact{asked: secondsAgo(3)}, progress: standby(secondsAgo(6)), silent: true},
-		"only the session is mute": {contact: contact{answered: secondsAgo(1)}, progress: standby(secondsAgo(20))},
-		"only the sampler waits":   {contact: contact{asked: secondsAgo(9)}, progress: standby(secondsAgo(1)), outdated: true},
-		"resumed":                  {progress: Progress{Leader: true}, sample: true},
-		"paused":                   {progress: Progress{Paused: true}, sample: true},
+		"healthy":                   {progress: standby(secondsAgo(1))},
+		"idle stream":               {progress: Progress{LastContact: secondsAgo(7), ContactInterval: 7 * time.Second}},
+		"stream is not read":        {progress: Progress{LastContact: secondsAgo(60)}},
+		"an answer is missed":       {progress: standby(secondsAgo(4)), sample: true},
+		"the sampler has asked":     {contact: contact{asked: secondsAgo(1)}, progress: standby(secondsAgo(5))},
+		"nobody gets an answer":     {contact: contact{asked: secondsAgo(3)}, progress: standby(secondsAgo(6)), silent: true},
+		"only the session is mute":  {contact: contact{answered: secondsAgo(1)}, progress: standby(secondsAgo(20))},
+		"only the sampler waits":    {contact: contact{asked: secondsAgo(9)}, progress: standby(secondsAgo(1)), outdated: true},
+		"the pacer delays a repeat": {contact: contact{answered: secondsAgo(9)}, progress: standby(secondsAgo(20))},
 	} {
 		now := time.Now()
-		got := fmt.Sprint(c.contact.needsSample(Progress{}, c.progress, now), c.contact.silent(c.progress, now), c.contact.outdates(new(sample), now))
+		got := fmt.Sprint(c.contact.needsSample(c.progress, now, false), c.contact.silent(c.progress, now), c.contact.outdates(new(sample), now))
 		if want := fmt.Sprint(c.sample, c.silent, c.outdated); got != want {
 			t.Errorf("%s: needs a sample, silent and outdated are %s, want %s", name, got, want)
 		}

@@ -148,13 +148,16 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 	}
 }
 
-// awaitNextSample waits for at least pause. sampled is the relay's progress when the last attempt began.
+// awaitNextSample returns early if the relay has begun to publish or to pause, or its session has missed an answer. None of
+// that happens to an idle relay. sampled is the relay's progress when the last attempt began.
 func (m *Monitor) awaitNextSample(ctx context.Context, sampled Progress, pause time.Duration, idle func() bool) {
 	began := time.Now()
 	due := max(sampleInterval, pause)
 	for timing.Sleep(ctx, wakeInterval) == nil {
 		waited := time.Since(began)
-		if waited >= pause && m.contact.get().needsSample(sampled, m.relay.Progress(), time.Now()) {
+		p := m.relay.Progress()
+		started := (p.Leader && !sampled.Leader) || (p.Paused && !sampled.Paused)
+		if (started && waited >= pause) || m.contact.get().needsSample(p, time.Now(), waited >= pause) {
 			return
 		}
 		if waited < due {

@@ -149,7 +149,9 @@ func stallCause(snap Snapshot, s *sample) string {
 		return "topic is missing or not writable: " + topicdelay.List(slices.Sorted(maps.Keys(snap.UnavailableTopics)))
 	case len(delays) > 0:
 		return delays[0].Text
-	case snap.Progress.Leader && time.Since(snap.Progress.Since) < sampleInterval:
+	case snap.DownSince != nil && snap.sessionErrorLasts():
+		return "last session: " + snap.Progress.SessionError.Text
+	case time.Since(snap.Progress.Since) < sampleInterval:
 		return "a new session has only just begun"
 	case snap.Progress.Leader && time.Since(snap.KafkaSince) < reconnectGrace:
 		return "kafka has only just become reachable"
@@ -159,7 +161,7 @@ func stallCause(snap Snapshot, s *sample) string {
 		return "the relay has read them, and awaits their acknowledgement"
 	case s != nil && s.SlotLag != nil && s.SlotLag.Cause.Text != "":
 		return s.SlotLag.Cause.Text
-	case snap.Progress.SessionError != nil:
+	case snap.sessionErrorLasts():
 		return "last session: " + snap.Progress.SessionError.Text
 	}
 	return "the relay is not reading them: see its log"

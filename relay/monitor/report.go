@@ -18,6 +18,7 @@ import (
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 	"walrelay/replication"
+	"walrelay/sink"
 )
 
 // gapNotice is how long Status.ToDo warns that events in a range of undelivered WAL may be missing.
@@ -68,7 +69,7 @@ func (m *Monitor) Status() Status {
 		s.ToDo = append(s.ToDo, silenceToDo(s.Now.Sub(s.LastContact)))
 	}
 
-	if snap.KafkaErr != nil {
+	if snap.KafkaErr != nil && !errors.Is(snap.KafkaErr, sink.ErrUntried) {
 		s.ToDo = append(s.ToDo, ToDo{"Kafka is unreachable: events wait in PostgreSQL until a broker accepts the relay", "walrelay doctor  # tests each broker"})
 	}
 

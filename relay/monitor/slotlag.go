@@ -146,7 +146,7 @@ func (s *sample) lagCause(snap Snapshot) ToDo {
 		return ToDo{stallCause(snap, s), "walrelay doctor"}
 	case cause.Text != "":
 		return ToDo{cause.Text, cause.Remedy}
-	case !snap.Progress.Leader && snap.Progress.SessionError != nil && !snap.Standby:
+	case !snap.Progress.Leader && snap.sessionErrorLasts() && !snap.Standby:
 		return ToDo{"last session: " + snap.Progress.SessionError.Text, "walrelay doctor"}
 	case s.Slot.ActivePID == 0:
 		return ToDo{"no relay is streaming from it", "read the leader's log"}

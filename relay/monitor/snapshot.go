@@ -49,6 +49,7 @@ type Snapshot struct {
 	Standby     bool
 	Switching   bool       // the mode has just changed, and the new session may not have started
 	PausedSince *time.Time // nil unless the whole relay is paused
+	UnpausedAt  *time.Time // when a session last found no pause; nil if none has
 	DownSince   *time.Time // see Status.DownSince
 	LastMessage time.Time  // when the last message from PostgreSQL arrived
 	SourceErr   error      // why streaming or polling is not ready, or nil
@@ -102,7 +103,7 @@ func (s *Snapshot) streaming() bool { return s.Progress.Leader && s.Poll == nil 
 
 // sessionErrorLasts reports whether there is a session error, and no session has worked since.
 func (s *Snapshot) sessionErrorLasts() bool {
-	workedUntil := s.LastMessage
+	workedUntil := lastOf(s.LastMessage, s.Progress.LastContact)
 	if s.DownSince != nil {
 		workedUntil = *s.DownSince
 	}

@@ -249,8 +249,9 @@ function tiles(s) {
   const slotKnown = Boolean(s.wal_status) && (known(s.counted_at) || s.phase === "streaming");
   const missing = known(s.slot) || !known(s.counted_at) ? "unknown" : "no slot";
   const diskAtRisk = ["lost", "unreserved"].includes(s.wal_status) || (s.to_do || []).some(t => t.text.includes("disk is at risk"));
+  // An idle relay checks every 15 s, and one with slow queries less often.
   const beforeOutage = since(s.counted_at) > since(s.down_since);
-  const outdated = (s.outdated || beforeOutage) && (live ? "checked " + ago(s.counted_at) : "as of " + clock(s.counted_at));
+  const outdated = (s.outdated || beforeOutage || since(s.counted_at) > 20) && (live ? "checked " + ago(s.counted_at) : "as of " + clock(s.counted_at));
   const oldest = (s.pending || s.oldest_seconds) && "oldest: " + span(s.oldest_seconds);
 
   return [

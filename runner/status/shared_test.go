@@ -23,11 +23,12 @@ func TestOneCauseIsShownOnce(t *testing.T) {
 		"tenants": {[]Report{paused("a.outbox", "00"), paused("b.outbox", "00")}, "[{{Paused since 2026-01-01T11:00:00Z walrelay resume} 2 }]", ""},
 		"tenants of a pipeline": {[]Report{paused("eu/a.outbox", "00"), paused("eu/b.outbox", "01"), paused("us/a.outbox", "00")},
 			"[{{Paused since 2026-01-01T11:00:00Z walrelay --pipeline eu resume} 2 eu/a.outbox}]", ""},
-		"pipelines need a command each": {[]Report{paused("a", "00"), paused("b", "00")}, "[]", "Paused since 2026-01-01T11:00:00Z → walrelay --pipeline a resume"},
-		"command for one table":         {[]Report{drop("a.outbox"), drop("b.outbox")}, "[]", "Unread → walrelay --pipeline a.outbox slot drop"},
-		"one outage":                    {[]Report{unready("a", "stopped for 59s"), unready("b", "stopped for 1m0s")}, "[{{stopped for 59s } 2 a}]", ""},
-		"two servers":                   {[]Report{unready("a", "db1 is down"), unready("b", "db2 is down")}, "[]", "db1 is down"},
-		"a further cause":               {[]Report{report("a", toDo("A", "a"), toDo("B", "b")), report("b", toDo("A", "a"))}, "[{{A a} 2 }]", "B → b"},
+		"pipelines need a command each": {[]Report{paused("a", "00"), paused("b", "00")},
+			"[]", "Paused since 2026-01-01T11:00:00Z → walrelay --pipeline a resume"},
+		"command for one table": {[]Report{drop("a.outbox"), drop("b.outbox")}, "[]", "Unread → walrelay --pipeline a.outbox slot drop"},
+		"one outage":            {[]Report{unready("a", "stopped for 59s"), unready("b", "stopped for 1m0s")}, "[{{stopped for 59s } 2 a}]", ""},
+		"two servers":           {[]Report{unready("a", "db1 is down"), unready("b", "db2 is down")}, "[]", "db1 is down"},
+		"a further cause":       {[]Report{report("a", toDo("A", "a"), toDo("B", "b")), report("b", toDo("A", "a"))}, "[{{A a} 2 }]", "B → b"},
 	} {
 		s := NewOverview(ProcessInfo{}, c.reports, View{}, noon)
 		if shared, own := fmt.Sprint(s.Summary.Shared), s.Pipelines[0].OwnProblem(); shared != c.shared || own != c.own {

@@ -13,6 +13,9 @@ import (
 	"walrelay/runner/status"
 )
 
+// oldCount exceeds the time between the counts of an idle relay. Slow queries make them less frequent.
+const oldCount = 20 * time.Second
+
 var numbers = message.NewPrinter(language.English)
 
 // printReport prints the text form of one relay's status.
@@ -100,7 +103,7 @@ func printReport(w io.Writer, s status.Report, note string, now time.Time) {
 	case s.Pending == nil, s.Counted == nil:
 	case s.DownSince != nil && s.Counted.Before(*s.DownSince):
 		out.Line("", "(counted %s ago, before the outage)", status.DurationText(now.Sub(*s.Counted)))
-	case s.Outdated:
+	case s.Outdated, now.Sub(*s.Counted) > oldCount:
 		out.Line("", "(counted %s ago)", status.DurationText(now.Sub(*s.Counted)))
 	}
 
