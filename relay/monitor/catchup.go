@@ -1,6 +1,10 @@
 package monitor
 
-import "time"
+import (
+	"time"
+
+	"walrelay/replication"
+)
 
 const (
 	// catchUpGrace is how long a relay counts as catching up after it has resumed, or after its backlog was seen to
@@ -55,7 +59,8 @@ func (s *sample) catchingUp(snap Snapshot) bool {
 	}
 
 	resumed := lastOf(snap.Progress.Since, snap.KafkaSince)
-	inherited := time.Since(resumed) < catchUpGrace && s.At.Add(-s.behindBy()).Before(resumed)
+	early := time.Since(resumed) < catchUpGrace || (s.At.Sub(resumed) < catchUpGrace && snap.flows()) // the next sample can be late
+	inherited := early && s.At.Add(-s.behindBy()).Before(resumed)
 	cleared := s.Pending > 0 && snap.Progress.Published-s.Published >= s.Pending // since the sample
 	return !snap.Standby && (inherited || cleared)
 }
@@ -68,15 +73,21 @@ func (s *sample) obstructed(snap Snapshot) bool {
 	return disconnected || topicWaits || slotBlocked || snap.awaitsKafka() || snap.lockedFor() >= sampleInterval
 }
 
+// flows reports whether Kafka has recently acknowledged a record.
+func (s *Snapshot) flows() bool { return time.Since(s.LastAck) < stallGrace }
+
 // awaitsKafka reports whether a record has waited long, and not merely for an outage that is over.
 func (s *Snapshot) awaitsKafka() bool {
+	if s.flows() { // the records of a backlog wait for each other
+		return min(s.OldestInFlight, time.Since(s.KafkaSince)) >= behindAfter
+	}
 	return s.OldestInFlight >= sampleInterval && time.Since(s.KafkaSince) >= reconnectGrace
 }
 
 // updated returns the sample with what the relay has learned since about the advisory lock and the pause.
 func (s sample) updated(snap Snapshot) *sample {
 	p := snap.Progress
-	holdsLock := p.Leader || snap.Switching || snap.PausedSince != nil
+	holdsLock := p.Leader || snap.Switching || snap.PausedSince != nil || snap.Phase == string(replication.PhaseCopying)
 	foundHeld := snap.Standby && p.LastContact.After(s.At) && s.Sharding.mismatch == nil
 	if !s.HasLeader && (holdsLock || foundHeld) {
 		s.HasLeader = true

@@ -42,6 +42,7 @@ func TestCatchingUpNamesNoCause(t *testing.T) {
 		"Kafka is back":             {snap: Snapshot{Progress: running, KafkaSince: secondsAgo(2), OldestInFlight: 50 * time.Second, LastRejection: outage}},
 		"cleared since the sample":  {snap: Snapshot{Progress: Progress{Leader: true, Published: 100}}},
 		"switches the mode":         {snap: Snapshot{Progress: Progress{Since: secondsAgo(1)}, Switching: true, DownSince: new(secondsAgo(1))}},
+		"has taken the lock":        {snap: Snapshot{Phase: "copying"}, change: leaderless},
 		"backlog shrinks":           {snap: Snapshot{Progress: running}, change: shrinks},
 		"standby sees it shrink":    {snap: Snapshot{Standby: true}, change: shrinks},
 		"standby finds the lock":    {snap: Snapshot{Standby: true, Progress: Progress{LastContact: secondsAgo(-9)}}, change: leaderless},
@@ -97,6 +98,7 @@ func TestStallBlamesKafkaOnlyForALongWait(t *testing.T) {
 	for want, snap := range map[string]Snapshot{
 		"a new session":              {Progress: Progress{Leader: true, Since: secondsAgo(1), Counts: inFlight, SessionError: &Failure{Text: "refused"}}},
 		"only just become reachable": {Progress: running, OldestInFlight: time.Hour, LastRejection: outage, KafkaSince: secondsAgo(1)},
+		"has read them":              {Progress: running, OldestInFlight: 8 * time.Second, LastAck: secondsAgo(1)},
 		"awaits their":               {Progress: running, OldestInFlight: time.Millisecond},
 		"kafka does not respond":     {Progress: running, OldestInFlight: time.Minute},
 	} {

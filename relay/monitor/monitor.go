@@ -72,7 +72,11 @@ func New(target Target, r Relay, log *slog.Logger) *Monitor {
 	return &Monitor{target: target, relay: r, log: log, cycles: newCycleTimer()}
 }
 
-func (m *Monitor) snapshot() Snapshot { return m.relay.Snapshot().present() }
+func (m *Monitor) snapshot() Snapshot {
+	snap := m.relay.Snapshot().present()
+	snap.LastAck = m.stall.lastAcked()
+	return snap
+}
 
 func (t *Target) newSampler(snapshot func() Snapshot) *sampler {
 	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, shared: t.Shared, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}

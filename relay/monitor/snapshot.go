@@ -74,6 +74,7 @@ type Snapshot struct {
 
 	KafkaErr          error     // why Kafka is unreachable
 	KafkaSince        time.Time // since when it has been reachable; zero if it is not
+	LastAck           time.Time // of Kafka; the monitor sets it
 	ThrottledSince    time.Time // zero unless Kafka is enforcing a quota
 	OldestInFlight    time.Duration
 	OldestQueued      time.Duration     // of the records that wait for their topic; a pooled table counts them as in flight

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/chromedp/chromedp"
+
 	"walrelay/postgres"
 	"walrelay/relay"
 	"walrelay/relay/monitor"
@@ -186,7 +188,9 @@ func TestTenantsShareOneCommand(t *testing.T) {
 func TestPageOfATenant(t *testing.T) {
 	wait := monitor.ToDo{Text: "To end the wait, restore ROUTER_TOPIC; if the change is intended, run", Command: "walrelay accept"}
 	b := open(t, desktop, streaming(named("a.outbox"), toDo(wait), func(s *status.Report) { s.Pooled = true; s.Rate = new(0.0) }))
-	b.eval(`location.search = "pipeline=a.outbox"`)
+	if err := chromedp.Do(b.ctx, chromedp.Navigate(b.gateway.URL+"?pipeline=a.outbox")); err != nil {
+		t.Fatal(err)
+	}
 
 	shown := b.await("all pipelines", wait.Command)
 	if remedy := strings.Index(shown, "restore ROUTER_TOPIC"); remedy < 0 || remedy > strings.Index(shown, wait.Command) || strings.Contains(shown, "max 0") {
