@@ -58,7 +58,7 @@ func (s *sample) catchingUp(snap Snapshot) bool {
 		return true
 	}
 
-	resumed := lastOf(snap.Progress.Since, snap.KafkaSince)
+	resumed := lastOf(snap.startedAt(), snap.KafkaSince)
 	early := time.Since(resumed) < catchUpGrace || (s.At.Sub(resumed) < catchUpGrace && snap.flows()) // the next sample can be late
 	inherited := early && s.At.Add(-s.behindBy()).Before(resumed)
 	cleared := s.Pending > 0 && snap.Progress.Published-s.Published >= s.Pending // since the sample
@@ -71,6 +71,14 @@ func (s *sample) obstructed(snap Snapshot) bool {
 	topicWaits := len(snap.UnavailableTopics) > 0 || len(delayCauses(snap, s)) > 0
 	slotBlocked := s.SlotLag != nil && s.SlotLag.Cause.Lasting
 	return disconnected || topicWaits || slotBlocked || snap.awaitsKafka() || snap.lockedFor() >= sampleInterval
+}
+
+// startedAt returns when the current phase began, or the pause in it ended.
+func (s *Snapshot) startedAt() time.Time {
+	if s.UnpausedAt == nil {
+		return s.Progress.Since
+	}
+	return lastOf(s.Progress.Since, *s.UnpausedAt)
 }
 
 // flows reports whether Kafka has recently acknowledged a record.

@@ -98,6 +98,7 @@ func TestStallBlamesKafkaOnlyForALongWait(t *testing.T) {
 	for want, snap := range map[string]Snapshot{
 		"a new session":              {Progress: Progress{Leader: true, Since: secondsAgo(1), Counts: inFlight, SessionError: &Failure{Text: "refused"}}},
 		"only just become reachable": {Progress: running, OldestInFlight: time.Hour, LastRejection: outage, KafkaSince: secondsAgo(1)},
+		"only just begun":            {Phase: "copying", UnpausedAt: new(secondsAgo(1))},
 		"has read them":              {Progress: running, OldestInFlight: 8 * time.Second, LastAck: secondsAgo(1)},
 		"awaits their":               {Progress: running, OldestInFlight: time.Millisecond},
 		"kafka does not respond":     {Progress: running, OldestInFlight: time.Minute},
@@ -114,6 +115,10 @@ func TestGapBetweenSessionsIsNoLackOfALeader(t *testing.T) {
 		if strings.Contains(fmt.Sprint(s.ToDo), NoLeader) != reported {
 			t.Errorf("after %d s, the actions are %v", seconds, s.ToDo)
 		}
+	}
+
+	if s := statusOf(Snapshot{DownSince: new(secondsAgo(60))}, &sample{AfterOutage: true}); len(s.ToDo) > 0 {
+		t.Errorf("while the relays reconnect, the actions are %v", s.ToDo)
 	}
 }
 

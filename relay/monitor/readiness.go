@@ -151,7 +151,7 @@ func stallCause(snap Snapshot, s *sample) string {
 		return delays[0].Text
 	case snap.DownSince != nil && snap.sessionErrorLasts():
 		return "last session: " + snap.Progress.SessionError.Text
-	case time.Since(snap.Progress.Since) < sampleInterval:
+	case time.Since(snap.startedAt()) < sampleInterval:
 		return "a new session has only just begun"
 	case snap.Progress.Leader && time.Since(snap.KafkaSince) < reconnectGrace:
 		return "kafka has only just become reachable"

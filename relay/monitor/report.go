@@ -127,7 +127,7 @@ func (m *Monitor) addCurrent(s *Status, current *sample, snap Snapshot) {
 		}
 	}
 
-	betweenSessions := snap.DownSince != nil && time.Since(*snap.DownSince) < sampleInterval
+	betweenSessions := snap.DownSince != nil && (time.Since(*snap.DownSince) < sampleInterval || latest.AfterOutage)
 	if latest.lacksLeader() && !s.Outdated && !betweenSessions && !snap.restartsForTopic() {
 		s.ToDo = append(s.ToDo, ToDo{NoLeader + ". This relay is running, but has not become the leader", "walrelay doctor"})
 	}
