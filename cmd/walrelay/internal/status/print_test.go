@@ -120,3 +120,23 @@ func TestStatusShowsTheWholeOutageByTheRelaysClock(t *testing.T) {
 		}
 	}
 }
+
+func TestHeadlineOfAReport(t *testing.T) {
+	now := time.Now()
+	for want, change := range map[string]func(*status.Report){
+		"mode      standby for":     func(s *status.Report) { s.Mode = "polling"; s.Phase = "standby" },
+		"ready, but NO CONTACT":     func(s *status.Report) { s.Silent = true },
+		"but LAGGING (catching up)": func(s *status.Report) { s.CatchingUp = true; s.Oldest = new(90.0) },
+		"(counted 40s ago)":         func(s *status.Report) { s.Counted = new(now.Add(-40 * time.Second)); s.Pending = new(int64(0)) },
+	} {
+		var s status.Report
+		s.Ready = true
+		change(&s)
+
+		var out strings.Builder
+		printReport(&out, s, "", now)
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("the report lacks %q:\n%s", want, &out)
+		}
+	}
+}
