@@ -72,7 +72,11 @@ func New(target Target, r Relay, log *slog.Logger) *Monitor {
 	return &Monitor{target: target, relay: r, log: log, cycles: newCycleTimer()}
 }
 
-func (m *Monitor) snapshot() Snapshot { return m.relay.Snapshot().present() }
+func (m *Monitor) snapshot() Snapshot {
+	snap := m.relay.Snapshot().present()
+	snap.LastAck = m.stall.lastAcked()
+	return snap
+}
 
 func (t *Target) newSampler(snapshot func() Snapshot) *sampler {
 	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, shared: t.Shared, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}
@@ -148,13 +152,16 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 	}
 }
 
-// awaitNextSample waits for at least pause. sampled is the relay's progress when the last attempt began.
+// awaitNextSample returns early if the relay has begun to publish or to pause, or its session has missed an answer. None of
+// that happens to an idle relay. sampled is the relay's progress when the last attempt began.
 func (m *Monitor) awaitNextSample(ctx context.Context, sampled Progress, pause time.Duration, idle func() bool) {
 	began := time.Now()
 	due := max(sampleInterval, pause)
 	for timing.Sleep(ctx, wakeInterval) == nil {
 		waited := time.Since(began)
-		if waited >= pause && m.contact.get().needsSample(sampled, m.relay.Progress(), time.Now()) {
+		p := m.relay.Progress()
+		started := (p.Leader && !sampled.Leader) || (p.Paused && !sampled.Paused)
+		if (started && waited >= pause) || m.contact.get().needsSample(p, time.Now(), waited >= pause) {
 			return
 		}
 		if waited < due {
