@@ -87,7 +87,7 @@ func TestPackagesWithoutATagSortByTime(t *testing.T) {
 // These files cannot import the version.
 func TestFilesNameTheVersionOfTheSource(t *testing.T) {
 	for path, want := range map[string]string{
-		"../deploy/helm/walrelay/Chart.yaml": "\nversion: " + version.Dev + "\nappVersion: " + version.Dev + "\n",
+		"../deploy/helm/walrelay/Chart.yaml": "\nversion: " + version.Number + "\nappVersion: " + version.Dev + "\n",
 		"../CHANGELOG.md":                    "\n## " + version.Number + " - ",
 	} {
 		if text, err := os.ReadFile(path); err != nil || !strings.Contains(string(text), want) {
