@@ -54,8 +54,11 @@ func TestLongSearchForTheCheckpoint(t *testing.T) {
 				{At: 90 * s, Do: Kill{Relay: 1, Down: s}},
 				{At: 91 * s, Do: Write{Seed: 2, Rows: 3, Keys: 1}},
 			}})
-			if strings.Contains(r.Log, "session ended") {
-				t.Errorf("the search has ended a session\n%s", r.Log)
+			for line := range strings.Lines(r.Log) {
+				killed := strings.HasPrefix(line, "[1] t=90.") || strings.HasPrefix(line, "[2] t=90.") // their network is cut before they stop
+				if strings.Contains(line, "session ended") && !killed {
+					t.Fatalf("the search has ended a session\n%s", r.Log)
+				}
 			}
 		})
 	}
