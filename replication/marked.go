@@ -16,6 +16,9 @@ func (s *session) wasSentElsewhere(r *streamedRow) (bool, error) {
 	if !s.admission.SkipsMarked || s.live() || !r.id.IsComplete() || s.decoder.RelationID() != s.info.TableOID {
 		return false, nil
 	}
+	if !s.info.HasUniqueKeys() { // the mark could be that of an older row with the same id
+		return false, nil
+	}
 
 	marked, err := s.lookup.isMarked(r.id)
 	if marked && !s.loggedMarked {

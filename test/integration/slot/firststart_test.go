@@ -190,6 +190,24 @@ func TestFirstStartThatWaitedSkipsTheWorkersEvents(t *testing.T) {
 	}
 }
 
+func TestFirstStartThatWaitedSendsARowWithAReusedID(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.CRC32, "RELAY_MODE=wal OUTBOX_COLUMN_EVENT_ID=-")
+	to.DB.Exec(t, `ALTER TABLE outbox DROP event_id, DROP id, ADD id text NOT NULL DEFAULT 'reused'; DROP TABLE outbox_dead_letter;
+		CREATE INDEX ON outbox (id)`)
+	to.insert(1, "now()", "now()")
+	waiting := to.Relay(t)
+	waiting.Await(t, "KAFKA_PARTITIONER=crc32")
+	waiting.Stop(t)
+
+	to.write(2)
+	to.DB.Exec(t, "ALTER TABLE outbox ALTER id SET DEFAULT 'other'")
+	to.write(3)
+	to.set("KAFKA_PARTITIONER=crc32")
+	to.Relay(t)
+	to.expectPublished("2", "3")
+}
+
 func TestOtherFirstStartsStreamMarkedRows(t *testing.T) {
 	t.Parallel()
 	for settings, awaited := range map[string]string{"KAFKA_PARTITIONER=crc32": "msg=streaming", "RELAY_AFTER_PUBLISH=keep": "KAFKA_PARTITIONER=crc32"} {
