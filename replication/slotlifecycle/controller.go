@@ -65,6 +65,7 @@ type Controller struct {
 	lastStatus atomic.Pointer[slot.Status]
 
 	failedSearches atomic.Int32 // calls of searchSlot that have failed since the stream last advanced
+	awaitsSkip     atomic.Bool  // a search has ended at WAL that the stream can skip, and the slot is still over its limit
 
 	warnedUnlimited atomic.Bool
 	warnedOverLimit atomic.Bool

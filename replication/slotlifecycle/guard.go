@@ -33,6 +33,8 @@ type guardInputs struct {
 	mayPoll   bool
 	walOnly   bool // see Controller.WALOnly
 	standbys  bool // the stream waits for standbys, and the publication allows streaming
+
+	awaitsSkip bool // see Controller.awaitsSkip
 }
 
 // whyNotPoll returns why polling cannot replace an intact slot, or "".
@@ -42,6 +44,8 @@ func (in guardInputs) whyNotPoll() string {
 		return "the application deletes rows before they are published, or that could not be ruled out"
 	case in.standbys:
 		return "events must wait for the standbys of synchronized_standby_slots"
+	case in.awaitsSkip:
+		return "the slot cannot be searched for deleted rows until the stream has skipped the WAL that PostgreSQL cannot decode"
 	}
 	return ""
 }
@@ -95,6 +99,7 @@ func (ctl *Controller) guardInputs(status slot.Status) guardInputs {
 	return guardInputs{
 		exists: status.Slot, lost: status.Lost(), twoPhase: status.TwoPhase, overLimit: ctl.slots.OverLimit(status) != "", caughtUp: ctl.slots.CaughtUp(status),
 		mayPoll: ctl.mayPoll && ctl.settles(), walOnly: ctl.WALOnly(), standbys: status.AwaitsStandbys && status.Publishes() && len(status.MissingColumns) == 0,
+		awaitsSkip: ctl.awaitsSkip.Load(),
 	}
 }
 
@@ -110,6 +115,7 @@ func (ctl *Controller) checkLimit(status slot.Status) error {
 	case withinLimit:
 		ctl.warnedOverLimit.Store(false)
 		ctl.warnedRetention.Store(false)
+		ctl.awaitsSkip.Store(false)
 	case fallBack:
 		return &postgres.ModeError{Cause: postgres.CauseRetainedWAL, Reason: ctl.slots.OverLimit(status), Remedy: remedy}
 	case warnOfLag:
@@ -128,7 +134,7 @@ func (ctl *Controller) whyKept(status slot.Status) string {
 	}
 
 	switch in := ctl.guardInputs(status); {
-	case in.walOnly:
+	case in.walOnly, in.awaitsSkip:
 		return "the relay keeps the slot, because " + in.whyNotPoll() + "; " + ctl.dropAdvice()
 	case in.standbys:
 		return "the relay keeps the slot, because " + in.whyNotPoll()

@@ -53,6 +53,9 @@ func (ctl *Controller) searchSlot(ctx context.Context, sql *pgx.Conn, info table
 		return cmp.Or(err, ctx.Err())
 	case postgres.HasCode(err, pgerrcode.ObjectInUse, pgerrcode.LockNotAvailable):
 		return fmt.Errorf("search the slot for events whose rows were deleted: %w", err)
+	case postgres.HasCode(err, pgerrcode.UndefinedObject, pgerrcode.CharacterNotInRepertoire, pgerrcode.UntranslatableCharacter):
+		ctl.awaitsSkip.Store(true) // see Undecodable: a stream skips no WAL once a delete is observed, and would never get further
+		return nil
 	case ctl.failedSearches.Add(1) < searchAttempts:
 		return fmt.Errorf("%w: %w", ErrSearchFailed, err)
 	}

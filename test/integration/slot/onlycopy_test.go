@@ -151,6 +151,25 @@ func TestSlotThatCannotBeSearchedDrainsOnceKafkaReturns(t *testing.T) {
 	}
 }
 
+// The search fails at the same WAL as the stream. The stream must still skip that.
+func TestSlotOverItsLimitSkipsWALOlderThanThePublication(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
+	stop(t, f, streaming(t, f))
+	f.DB.Exec(t, `DROP PUBLICATION "`+f.Slot+`"`)
+	f.DB.Exec(t, insert(1))
+	fill(t, f, 70)
+	f.DB.Exec(t, `CREATE PUBLICATION "`+f.Slot+`" FOR TABLE outbox WITH (publish = 'insert', publish_via_partition_root = true)`)
+
+	r := f.Relay(t)
+	r.Await(t, "PostgreSQL cannot decode the WAL before")
+	f.DB.Exec(t, insert(2))
+	expect(t, f, "1 2")
+	if strings.Contains(r.Log(), "for seven days") {
+		t.Errorf("the disk guard is off:\n%s", r.Log())
+	}
+}
+
 // The role is in effect by SET ROLE, and only the login role may use slots.
 func TestSlotIsSearchedInParts(t *testing.T) {
 	t.Parallel()
