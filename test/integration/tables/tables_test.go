@@ -66,7 +66,7 @@ func TestStreamNoticesThatTheEmptyDeadLetterTableWasDropped(t *testing.T) {
 
 			o.exec("DROP TABLE outbox_dead_letter")
 			r.Await(t, outcome)
-			fixture.Contains(t, r.Log(), "the dead-letter table was dropped", "run walrelay migrate up and repeat the role's grants")
+			fixture.Contains(t, r.Log(), "the dead-letter table was dropped", "run walrelay migrate up, repeat the role's grants and restart the relay")
 			o.exec(insert("a", 1))
 			o.expect("1")
 			if n := r.Metric(t, "walrelay_tables_dropped_total"); n != 1 {
