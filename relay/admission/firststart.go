@@ -149,6 +149,9 @@ func (t *Tables) FinishStart(ctx context.Context, conn *pgx.Conn, info table.Inf
 	}
 
 	err := t.finishChecks(ctx, conn, info)
+	if errors.As(err, new(KafkaError)) {
+		err = fmt.Errorf("%w%s", err, t.slotAdvice())
+	}
 	if err == nil || t.Relay.Polls() || !t.InTrial.Load() || t.trial.Waited {
 		return err
 	}

@@ -279,6 +279,20 @@ func TestFirstStartWhileKafkaIsDown(t *testing.T) {
 	}
 }
 
+func TestFirstStartThatWaitsForKafkaNamesItsSlot(t *testing.T) {
+	t.Parallel()
+	to := newTakeover(t, sink.CRC32, "RELAY_MODE=wal")
+	to.insert(1, "now()", "now()")
+	to.broker.ControlKey(int16(kmsg.Metadata), func(kmsg.Request) (kmsg.Response, error, bool) {
+		to.broker.KeepControl()
+		return nil, io.EOF, true
+	})
+
+	r := to.Relay(t)
+	r.Await(t, "reason=kafka_session")
+	fixture.Contains(t, r.Log(), "replication slot "+to.Slot+" already exists", "run walrelay slot drop")
+}
+
 // With keep, the logical messages and the deleted rows are lost until a slot exists.
 func TestKeepCreatesItsSlotWhileKafkaIsDown(t *testing.T) {
 	t.Parallel()

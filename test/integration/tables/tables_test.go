@@ -66,12 +66,19 @@ func TestStreamNoticesThatTheEmptyDeadLetterTableWasDropped(t *testing.T) {
 
 			o.exec("DROP TABLE outbox_dead_letter")
 			r.Await(t, outcome)
-			fixture.Contains(t, r.Log(), "the dead-letter table was dropped", "run walrelay migrate up, repeat the role's grants and restart the relay")
+			fixture.Contains(t, r.Log(), "the dead-letter table was dropped", "run walrelay migrate up and repeat the role's grants")
 			o.exec(insert("a", 1))
 			o.expect("1")
 			if n := r.Metric(t, "walrelay_tables_dropped_total"); n != 1 {
 				t.Errorf("%v tables are counted as dropped, want 1", n)
 			}
+
+			o.Setenv("DATABASE_URL", o.DB.URL())
+			o.run("migrate", "up")
+			o.Grant(t)
+			o.exec(poison("b", 2), insert("a", 3))
+			o.expect("1 3")
+			o.awaitDeadLetters("2")
 		})
 	}
 }
