@@ -26,11 +26,24 @@ func (s *sample) behindBy() (age time.Duration) {
 	return age
 }
 
+// follow sets the fields that depend on the previous sample. Other traffic makes the number of pending rows vary while one
+// row is stuck. So as long as the oldest row only ages, the backlog shrinks only if it is smaller than ever since.
+func (s *sample) follow(previous *sample) {
+	aged := previous.Pending > 0 && previous.published() && s.Oldest > previous.Oldest+s.At.Sub(previous.At)-time.Second
+	s.Fewest = s.Pending
+	if aged && previous.sized() {
+		s.Fewest = min(s.Pending, previous.Fewest)
+	}
+
+	s.Stuck = aged && s.Fewest >= previous.Fewest
+	s.GainedAt = s.gainedAt(previous)
+}
+
 // gainedAt returns when the samples last showed that a backlog shrinks, or that a pause, an outage or the lack of
 // a leader has ended. It is zero if that was before the present backlog.
 func (s *sample) gainedAt(previous *sample) time.Time {
-	fewerRows := s.sized() && previous.sized() && s.Pending < previous.Pending
-	lessWAL := s.SlotLag != nil && previous.SlotLag != nil && s.Slot.lag() < previous.Slot.lag()
+	fewerRows := s.sized() && previous.sized() && s.Pending < previous.Pending && !s.Stuck
+	lessWAL := s.SlotLag != nil && previous.SlotLag != nil && previous.SlotLag.needsCause() && s.Slot.lag() < previous.Slot.lag()
 	wasStopped := !previous.At.IsZero() && !previous.published()
 
 	switch {
@@ -61,7 +74,7 @@ func (s *sample) catchingUp(snap Snapshot) bool {
 	resumed := lastOf(snap.startedAt(), snap.KafkaSince)
 	early := time.Since(resumed) < catchUpGrace || (s.At.Sub(resumed) < catchUpGrace && snap.flows()) // the next sample can be late
 	inherited := early && s.At.Add(-s.behindBy()).Before(resumed)
-	cleared := s.Pending > 0 && snap.Progress.Published-s.Published >= s.Pending // since the sample
+	cleared := s.Pending > 0 && !s.Stuck && snap.Progress.Published-s.Published >= s.Pending // since the sample
 	return !snap.Standby && (inherited || cleared)
 }
 

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pglogrepl"
+
 	"walrelay/delivery"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
@@ -87,6 +89,35 @@ func TestGain(t *testing.T) {
 	} {
 		if at := backlogSample(100).gainedAt(c.previous); at.IsZero() == c.gained {
 			t.Errorf("%s: gained at %v", name, at)
+		}
+	}
+}
+
+// In both series the oldest row stays as old as it was, either because nothing publishes it, or because one transaction wrote the backlog.
+func TestTrafficThatOvertakesARowIsNoCatchingUp(t *testing.T) {
+	for name, c := range map[string]struct {
+		pending    []int64
+		catchingUp bool
+	}{
+		"a stuck row":         {[]int64{3, 1, 4, 2, 6, 3, 5, 2}, false},
+		"a large transaction": {[]int64{900, 800, 700, 600, 500, 400, 300, 200}, true},
+	} {
+		last := new(sample)
+		for i, rows := range c.pending {
+			ago := time.Duration(len(c.pending)-1-i) * sampleInterval
+			s := backlogSample(rows)
+			s.At = s.At.Add(-ago)
+			s.Oldest -= ago
+			s.SlotLag = new(slotLag)
+			s.Slot.Current = pglogrepl.LSN(rows) // the slot is current, but its lag varies too
+			s.follow(last)
+			last = s
+		}
+
+		for _, snap := range []Snapshot{{Progress: Progress{Leader: true, Published: 50}}, {Standby: true}} {
+			if got := statusOf(snap, last).CatchingUp; got != c.catchingUp {
+				t.Errorf("%s: catching up is %t where standby is %t", name, got, snap.Standby)
+			}
 		}
 	}
 }

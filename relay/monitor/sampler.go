@@ -84,6 +84,8 @@ type sample struct {
 	Answered    time.Time // At, if PostgreSQL is known to have answered then; otherwise zero
 	AfterOutage bool      // PostgreSQL did not answer the previous attempt
 	GainedAt    time.Time // see gainedAt
+	Fewest      int64     // the least Pending since the oldest row last changed
+	Stuck       bool      // the oldest row has remained, and Fewest has not fallen
 	Published   int64     // Progress.Published at that time
 	Took        time.Duration
 	CountTook   time.Duration          // the part of Took in which the backlog was counted
@@ -208,7 +210,7 @@ func (smp *sampler) read(ctx context.Context) (s sample, err error) {
 	}
 
 	s.Elsewhere = smp.pooled && snap.Standby && s.HasLeader
-	s.GainedAt = s.gainedAt(&smp.last)
+	s.follow(&smp.last)
 	smp.last = s
 	smp.lastProgress = snap.Progress
 	return s, nil
