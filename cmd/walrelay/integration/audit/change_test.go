@@ -64,6 +64,19 @@ func TestAuditAfterAChangeOfTopics(t *testing.T) {
 	wantCounts(t, run(t, f, 1), audit.Counts{Rows: 6, Found: 2, Missing: 1, Unknown: 3})
 }
 
+// A worker has published two rows before the first relay started, whose topic was then corrected.
+func TestRowsThatPrecedeAnEarlierTopicAreNotMissing(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, "ROUTER_TOPIC", "{service}.old")
+	f.DB.Exec(t, insert(2, "n", "'{}'")+"UPDATE outbox SET created_at = now() - interval '1 minute', published_at = now()")
+	publish(t, f, insert(1, "'a'", "'{}'"))
+	f.Setenv("ROUTER_TOPIC", "{service}.new")
+	publish(t, f, insert(1, "'a'", "'{}'"))
+
+	wantCounts(t, run(t, f, 0), audit.Counts{Rows: 4, Found: 2, Unknown: 2})
+	listEvents(t, f, "unverified unverified on_kafka on_kafka")
+}
+
 // The relay with the old settings has sent two events without marking them. The next has marked one, and sent the other again.
 func TestAuditOfEventsInFlightDuringAChange(t *testing.T) {
 	t.Parallel()

@@ -76,16 +76,18 @@ func (p *pass) choose(g *group, own *rowItem, all []rowItem) (*rowItem, error) {
 		case !bytes.Equal(l.rowID, ownLabel.rowID):
 		case hasRecord(other):
 			return other, nil
-		case other.entry.candidacy == certainCandidate && p.showsLoss(other.entry.topic):
+		case other.entry.candidacy == certainCandidate && p.showsLoss(other.entry.topic, l.timestamp):
 			chosen = other
 		}
 	}
 	return chosen, nil
 }
 
-// showsLoss is false if an earlier topic is gone or unreadable, or has records of another publisher. One that has never
-// had a record is gone too, and a consumer has created it again.
-func (p *pass) showsLoss(topic int32) bool {
+// showsLoss is false if an earlier topic is gone or unreadable, has records of another publisher, or was not yet in use at
+// a row's timestamp. A consumer may have created it again, and the first stored settings have no start, so they also cover
+// the rows of an earlier publisher.
+func (p *pass) showsLoss(topic int32, timestamp int64) bool {
 	t := &p.audit.report.Topics[topic]
-	return !t.absent && t.withoutID == 0 && slices.ContainsFunc(p.topics[topic].partitions, func(part *partition) bool { return part.end > 0 })
+	wasInUse := func(part *partition) bool { return part.trimmed || part.oldest <= timestamp }
+	return !t.absent && t.withoutID == 0 && slices.ContainsFunc(p.topics[topic].partitions, wasInUse)
 }
