@@ -44,13 +44,20 @@ func (st Store) Find(ctx context.Context, conn *pgx.Conn, info table.Info, event
 	return r, nil
 }
 
-// ListOpen is Admin.List with the requirements of Find.
-func (st Store) ListOpen(ctx context.Context, conn *pgx.Conn, info table.Info, f Filter, blockKeys bool) ([]Entry, error) {
+// ListNewest is Admin.List with the requirements of Find, except that f.Limit must be set, and leaves out the oldest dead letters.
+func (st Store) ListNewest(ctx context.Context, conn *pgx.Conn, info table.Info, f Filter, blockKeys bool) ([]Entry, error) {
 	admin, err := st.openReadOnly(ctx, conn, info, blockKeys)
 	if err != nil || admin == nil {
 		return nil, err
 	}
-	return admin.List(ctx, f)
+
+	limit := f.Limit
+	f.Limit = 0
+	s, err := admin.Select(ctx, f)
+	if err != nil || s.Len() == 0 {
+		return nil, err
+	}
+	return admin.readEntries(ctx, admin.entriesSQL(openSQL), s.tail(limit))
 }
 
 // openReadOnly returns nil if there is no dead-letter table.

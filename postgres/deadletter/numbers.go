@@ -51,6 +51,18 @@ func (n Numbers) chunks(yield func([]int64) bool) {
 	}
 }
 
+// tail returns the last count numbers.
+func (n Numbers) tail(count int) (last []int64) {
+	skip := n.count - count
+	for number := range n.all {
+		skip--
+		if skip < 0 {
+			last = append(last, number)
+		}
+	}
+	return last
+}
+
 // Without returns the numbers that are not in other.
 func (n Numbers) Without(other Numbers) (rest Numbers) {
 	next, stop := iter.Pull(other.all)

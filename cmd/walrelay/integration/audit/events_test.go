@@ -173,6 +173,21 @@ func TestEventsInEachMode(t *testing.T) {
 	}
 }
 
+func TestEventsListsTheNewestDeadLetters(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, "RELAY_AFTER_PUBLISH", "delete")
+	r := f.Relay(t).Ready(t)
+	for _, key := range []string{"a", "b", "c", "d"} {
+		insertEvent(t, f, key, "topic", "'not a topic'")
+	}
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox")
+	r.Stop(t)
+
+	if list := listEvents(t, f, "dead_lettered dead_lettered", "--limit", "2"); list.Events[0].Key != "c" || list.Events[1].Key != "d" || !list.More {
+		t.Errorf("got %+v", list)
+	}
+}
+
 func TestAuditAndReplayByKey(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, "OUTBOX_COLUMN_AGGREGATE_ID", "-", "OUTBOX_COLUMN_PARTITION_KEY", "aggregate_id")

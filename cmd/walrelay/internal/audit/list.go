@@ -183,7 +183,7 @@ func (f *finder) addDeadLetters(ctx context.Context, events []*eventRow, q Query
 	filter := deadletter.Filter{
 		EventIDs: only(q.EventID), Keys: only(q.Key), AggregateIDs: only(q.AggregateID), EventTypes: only(q.EventType), Since: q.Since, Limit: q.Limit + 1,
 	}
-	letters, err := deadletter.For(f.table.Outbox).ListOpen(ctx, f.table.Conn, f.table.Server, filter, f.blocksKeys())
+	letters, err := deadletter.For(f.table.Outbox).ListNewest(ctx, f.table.Conn, f.table.Server, filter, f.blocksKeys())
 	if err != nil {
 		return nil, err
 	}
