@@ -188,6 +188,22 @@ func TestEventsListsTheNewestDeadLetters(t *testing.T) {
 	}
 }
 
+// A row without a partition key has its aggregate id as the key, to which that column's type does not apply.
+func TestKeyIsSpelledByItsOwnColumn(t *testing.T) {
+	t.Parallel()
+	const id = "0190B5F0-3C1E-7A52-8F7E-2B1D6C9A4E11"
+	for _, c := range []struct{ typ, key, other string }{{"uuid", id, strings.ToLower(id)}, {"char(4)", "ab  ", "ab"}} {
+		f := newFixture(t, "OUTBOX_COLUMN_PARTITION_KEY", "typed_key")
+		f.DB.Exec(t, "ALTER TABLE outbox ADD typed_key "+c.typ)
+		lose(t, f, c.key)
+		lose(t, f, c.other)
+		wantCounts(t, run(t, f, 1, "--key", c.key), audit.Counts{Rows: 1, Missing: 1})
+
+		f.DB.Exec(t, "UPDATE outbox SET typed_key = aggregate_id::"+c.typ)
+		wantCounts(t, run(t, f, 1, "--key", c.key), audit.Counts{Rows: 2, Missing: 2})
+	}
+}
+
 func TestAuditAndReplayByKey(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, "OUTBOX_COLUMN_AGGREGATE_ID", "-", "OUTBOX_COLUMN_PARTITION_KEY", "aggregate_id")

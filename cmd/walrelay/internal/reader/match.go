@@ -38,8 +38,7 @@ func (m Match) SQL(r *Reader) (string, error) {
 			continue
 		}
 
-		text := r.TextSQL("t.", f.columns...)
-		if text == "" {
+		if r.TextSQL("", f.columns...) == "" {
 			remedy := "filter by time or event id"
 			if r.TextSQL("", r.KeyColumns()...) != "" {
 				remedy = "filter by --key, time or event id"
@@ -51,13 +50,28 @@ func (m Match) SQL(r *Reader) (string, error) {
 			}
 		}
 
-		if literals := r.spellings(f.value, f.columns); len(literals) == 1 {
-			all = append(all, text+" = "+literals[0])
-		} else {
-			all = append(all, text+" in ("+strings.Join(literals, ", ")+")")
-		}
+		all = append(all, r.equalsSQL(f.value, f.columns))
 	}
 	return strings.Join(all, " and "), nil
+}
+
+// equalsSQL returns the condition that the TextSQL of row t is the value.
+func (r *Reader) equalsSQL(value string, mappings []string) string {
+	isSpelled := func(mappings ...string) string {
+		return r.TextSQL("t.", mappings...) + " in (" + strings.Join(r.spellings(value, mappings), ", ") + ")"
+	}
+	if len(r.spellings(value, mappings)) == 1 {
+		return r.TextSQL("t.", mappings...) + " = " + postgres.Literal(value)
+	}
+
+	// The first condition can use an index. The second applies each spelling only to the column that has it.
+	var each []string
+	for _, mapping := range mappings {
+		if r.TextSQL("", mapping) != "" {
+			each = append(each, isSpelled(mapping))
+		}
+	}
+	return isSpelled(mappings...) + " and coalesce(" + strings.Join(each, ", ") + ")"
 }
 
 // KeyColumns returns the mappings of which the first that is not NULL is a row's record key.
