@@ -120,7 +120,11 @@ func (p *inspectPrinter) choose(ctx context.Context, conn *pgx.Conn) (string, er
 	case p.env && len(names) == 0:
 		text := "no table of this database looks like an outbox: name yours, as in walrelay inspect shop.events --env"
 		for _, c := range all {
-			text += fmt.Sprintf("\n%s cannot be published: %s", c.Name, c.Refused)
+			if c.Refused == "" {
+				text += fmt.Sprintf("\n%s has %s, but generic column names", c.Name, c.Evidence)
+			} else {
+				text += fmt.Sprintf("\n%s cannot be published: %s", c.Name, c.Refused)
+			}
 		}
 		return "", errors.New(text)
 	case p.env && len(names) > 1:

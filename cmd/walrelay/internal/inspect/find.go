@@ -82,9 +82,11 @@ func findCandidates(ctx context.Context, conn *pgx.Conn, environ []string) ([]Ca
 }
 
 // likeliest returns the names of the publishable tables with the least doubt. It takes the result of findCandidates.
+// A table with generic names does not replace a likelier one that is refused, because that may only need a setting.
 func likeliest(all []Candidate) (names []string) {
+	anyRefused := slices.ContainsFunc(all, func(c Candidate) bool { return c.Refused != "" })
 	for _, c := range all {
-		if c.Refused == "" && c.doubt == all[0].doubt {
+		if c.Refused == "" && c.doubt == all[0].doubt && !(c.doubt == genericNames && anyRefused) {
 			names = append(names, c.Name)
 		}
 	}

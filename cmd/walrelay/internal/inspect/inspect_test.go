@@ -140,6 +140,23 @@ func TestCandidates(t *testing.T) {
 	}
 }
 
+// Publishing the table of e-mails would set its sent_at, although the outbox only needs a setting.
+func TestGenericTableDoesNotReplaceARefusedOutbox(t *testing.T) {
+	db := harness.Postgres(t).Database(t)
+	db.Exec(t, "CREATE TABLE emails (id bigserial PRIMARY KEY, type text, body text, sent_at timestamptz)")
+	p := inspectPrinter{env: true}
+	conn := db.Connect(t)
+	if name, err := p.choose(t.Context(), conn); name != "public.emails" {
+		t.Errorf("chose %q: %v", name, err)
+	}
+
+	db.Exec(t, "CREATE TABLE order_outbox (id bigint PRIMARY KEY, order_id bigint)")
+	name, err := p.choose(t.Context(), conn)
+	if text := fmt.Sprint(err); !strings.Contains(text, "public.order_outbox cannot be published") || !strings.Contains(text, "public.emails has a payload") {
+		t.Errorf("chose %q: %v", name, err)
+	}
+}
+
 // The preview reports unpublishable and oversized rows.
 func TestPreview(t *testing.T) {
 	db := harness.Postgres(t).Database(t)

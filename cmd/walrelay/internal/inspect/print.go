@@ -51,8 +51,8 @@ func printCandidates(w io.Writer, all []Candidate) {
 			fmt.Sprintf("%s have the same columns. Run one relay per table, or list them as pipelines in RELAY_PIPELINES.", strings.Join(names, ", ")))
 	}
 
-	if names := likeliest(all); len(names) > 1 {
-		fmt.Fprintf(w, "For details: walrelay inspect %s\n", printer.ShellWord(names[0]))
+	if all[0].Refused == "" && len(likeliest(all)) != 1 {
+		fmt.Fprintf(w, "For details: walrelay inspect %s\n", printer.ShellWord(all[0].Name))
 	}
 }
 
