@@ -173,6 +173,37 @@ func TestEventsInEachMode(t *testing.T) {
 	}
 }
 
+func TestEventsListsTheNewestDeadLetters(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, "RELAY_AFTER_PUBLISH", "delete")
+	r := f.Relay(t).Ready(t)
+	for _, key := range []string{"a", "b", "c", "d"} {
+		insertEvent(t, f, key, "topic", "'not a topic'")
+	}
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox")
+	r.Stop(t)
+
+	if list := listEvents(t, f, "dead_lettered dead_lettered", "--limit", "2"); list.Events[0].Key != "c" || list.Events[1].Key != "d" || !list.More {
+		t.Errorf("got %+v", list)
+	}
+}
+
+// A row without a partition key has its aggregate id as the key, to which that column's type does not apply.
+func TestKeyIsSpelledByItsOwnColumn(t *testing.T) {
+	t.Parallel()
+	const id = "0190B5F0-3C1E-7A52-8F7E-2B1D6C9A4E11"
+	for _, c := range []struct{ typ, key, other string }{{"uuid", id, strings.ToLower(id)}, {"char(4)", "ab  ", "ab"}} {
+		f := newFixture(t, "OUTBOX_COLUMN_PARTITION_KEY", "typed_key")
+		f.DB.Exec(t, "ALTER TABLE outbox ADD typed_key "+c.typ)
+		lose(t, f, c.key)
+		lose(t, f, c.other)
+		wantCounts(t, run(t, f, 1, "--key", c.key), audit.Counts{Rows: 1, Missing: 1})
+
+		f.DB.Exec(t, "UPDATE outbox SET typed_key = aggregate_id::"+c.typ)
+		wantCounts(t, run(t, f, 1, "--key", c.key), audit.Counts{Rows: 2, Missing: 2})
+	}
+}
+
 func TestAuditAndReplayByKey(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, "OUTBOX_COLUMN_AGGREGATE_ID", "-", "OUTBOX_COLUMN_PARTITION_KEY", "aggregate_id")
