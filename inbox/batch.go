@@ -130,7 +130,7 @@ func (s *session[Tx]) attemptBatch(ctx context.Context, events []*queuedEvent) (
 	}
 	defer release()
 
-	ctx, start, end := gracefully(ctx, s.shutdownTimeout)
+	ctx, start, end := gracefully(ctx, s.grace)
 	defer end()
 
 	err = s.inbox.begin(ctx, func(tx Tx) (err error) {
@@ -162,8 +162,10 @@ func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEve
 	// One event alone would be no faster after a rollback. pgx closes the connection of a canceled
 	// statement, which would stop a consumer that has no other.
 	work := ctx
+	handlers := s.grace
 	if len(events) > 1 && !s.inbox.singleConn {
 		work = limit
+		handlers = limit
 	}
 
 	fresh, err := s.inbox.claimBatch(work, tx, events)
@@ -174,13 +176,13 @@ func (s *session[Tx]) applyBatch(ctx context.Context, tx Tx, events []*queuedEve
 		return nil, err
 	}
 	if len(fresh) == 1 {
-		return fresh, s.callHandlers(work, limit, tx, fresh)
+		return fresh, s.callHandlers(handlers, limit, tx, fresh)
 	}
 
 	if err := s.inbox.exec(work, tx, forbidCommitSQL); err != nil {
 		return nil, fmt.Errorf("protect the claims: %w", err)
 	}
-	if err := s.callHandlers(work, limit, tx, fresh); err != nil {
+	if err := s.callHandlers(handlers, limit, tx, fresh); err != nil {
 		return nil, err
 	}
 	if err := s.inbox.exec(ctx, tx, allowCommitSQL); err != nil {

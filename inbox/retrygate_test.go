@@ -61,9 +61,9 @@ func TestWhichConsumersMayRetry(t *testing.T) {
 	}
 
 	in.consumerLimit.consumers.Store(2)
-	early, _ := newSession(&Consumer[*sql.Tx]{Inbox: in})
+	early, _ := newSession(t.Context(), &Consumer[*sql.Tx]{Inbox: in})
 	poolSize = 10
-	late, _ := newSession(&Consumer[*sql.Tx]{Inbox: in})
+	late, _ := newSession(t.Context(), &Consumer[*sql.Tx]{Inbox: in})
 	if allowed(early) || !allowed(late) {
 		t.Errorf("retries are allowed: %t with a pool of 2, %t with one of 10", allowed(early), allowed(late))
 	}

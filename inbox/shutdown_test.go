@@ -111,3 +111,29 @@ func TestReadOnlyConnectionsAreDiscarded(t *testing.T) {
 		})
 	}
 }
+
+// A handler can pass its context to work that continues after the commit, as to kgo.Client.Produce.
+func TestHandlersContextOutlivesItsTransaction(t *testing.T) {
+	for name, batchSize := range map[string]int{"singly": 1, "batch of one": 2} {
+		t.Run(name, func(t *testing.T) {
+			env := newEnv(t)
+			env.produce(t, record("a", "1"), record("a", "2"))
+			contexts := make(chan context.Context, 2)
+			stop := env.start(t, inbox.Consumer[pgx.Tx]{BatchSize: batchSize, ShutdownTimeout: time.Hour,
+				Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+					contexts <- ctx
+					return recordEffect(ctx, tx, e)
+				}})
+			env.await(t, orderedEffects, "a:1 a:2")
+
+			first := <-contexts
+			if first.Err() != nil {
+				t.Error("the context has ended while the consumer is running")
+			}
+			stop()
+			if first.Err() == nil {
+				t.Error("the context has outlived the consumer")
+			}
+		})
+	}
+}

@@ -105,7 +105,7 @@ func sessionWithoutDatabase(t *testing.T, handle func(context.Context, struct{},
 	in.exec = func(context.Context, struct{}, string) error { return nil }
 
 	var log strings.Builder
-	s, err := newSession(&Consumer[struct{}]{Inbox: in, Handle: handle, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	s, err := newSession(t.Context(), &Consumer[struct{}]{Inbox: in, Handle: handle, Log: slog.New(slog.NewTextHandler(&log, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
