@@ -301,6 +301,27 @@ func TestPositionsSurviveUpgradeAndRollback(t *testing.T) {
 	expect(t, conn, state, want)
 }
 
+// The consumers' calls of inbox_positions queue behind a waiting ALTER TABLE, and pg_dump holds its locks until it ends.
+func TestUpgradeDoesNotWaitForABackup(t *testing.T) {
+	t.Parallel()
+	db := database(t)
+	conn := db.Connect(t)
+	backup := db.Connect(t)
+	exec(t, conn, loadReleased(t, "inbox.sql", defaults(t)).SQL)
+	sql, err := Inbox(inboxTable)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	exec(t, backup, `begin; lock table inbox_position in access share mode`)
+	exec(t, conn, `set statement_timeout = '30s'`)
+	refuses(t, conn, sql, "55P03", "as by pg_dump")
+
+	exec(t, backup, `commit`)
+	exec(t, conn, `begin; set local lock_timeout = '1h';`+sql)
+	expect(t, conn, `current_setting('lock_timeout')`, "1h")
+}
+
 func TestPositionDecreasesOnlyByAReset(t *testing.T) {
 	t.Parallel()
 	conn := database(t).Connect(t)

@@ -212,8 +212,18 @@ begin
     execute format('alter table %s owner to %s', position_table, owner);
   end if;
   if not exists (select from pg_attribute where attrelid = position_table::regclass and attname = 'pruned') then
-    -- Whether claims of the consumer have been pruned, so that it must not read the partition from its start again.
-    execute format('alter table %s add pruned boolean not null default false', position_table);
+    -- Consumers queue behind a waiting ALTER TABLE. Two seconds suffice for PostgreSQL to cancel an autovacuum.
+    declare
+      previous_timeout constant pg_catalog.text := current_setting('lock_timeout');
+    begin
+      set local lock_timeout = '2s';
+      -- Whether claims of the consumer have been pruned, so that it must not read the partition from its start again.
+      execute format('alter table %s add pruned boolean not null default false', position_table);
+      perform set_config('lock_timeout', previous_timeout, true);
+    exception when lock_not_available then
+      raise exception using errcode = '55P03',
+        message = format('cannot upgrade the inbox while %s is in use, as by pg_dump: try again later; the consumers can keep running', position_table);
+    end;
   end if;
   -- A failed restore leaves the table without its indexes, and possibly with a second id. The offsets in Kafka have the older one.
   if not exists (select from pg_index where indrelid = position_table::regclass and indisprimary) then
