@@ -20,8 +20,9 @@ const skippedAsLost = "event skipped"
 // createOutbox creates an outbox with serial event ids, and what its relay stores about it.
 func (env *rewindEnv) createOutbox(t *testing.T) {
 	env.db.Exec(t, fmt.Sprintf(`CREATE TABLE outbox (id bigint PRIMARY KEY, created_at timestamptz NOT NULL DEFAULT clock_timestamp());
-		CREATE TABLE walrelay_state (outbox text, shard int, snapshot text, updated_at timestamptz);
-		INSERT INTO walrelay_state VALUES ('outbox', %s, '{"current": {"service": "shop", "variables": {"OUTBOX_COLUMN_EVENT_ID": "-"}}}')`, staterow.Settings))
+		CREATE TABLE walrelay_state (outbox text, shard int, table_oid oid, system_id bigint, snapshot text, updated_at timestamptz);
+		INSERT INTO walrelay_state SELECT 'outbox', %s, 'outbox'::regclass, system_identifier,
+			'{"after_publish": "mark", "current": {"service": "shop", "variables": {"OUTBOX_COLUMN_EVENT_ID": "-"}}}' FROM pg_control_system()`, staterow.Settings))
 }
 
 // publish produces an event with the key own for each id, after inserting its row, and one with the key other from another outbox.
@@ -71,6 +72,23 @@ func TestRewindSkipsOwnLostEvents(t *testing.T) {
 	env.awaitIDs(t, "own", "1 2 3 5 7")
 	env.expectLogged(t, skippedAsLost, 3)
 	awaitMetrics(t, env.registry, map[string]float64{"records_skipped_total/lost_transaction": 3})
+
+	// The writer's clock may be ahead, so the time of a missing row proves nothing if rows are deleted, or are in another database.
+	lookUp := `SELECT inbox_lost_events('shop/` + env.db.Name + `/public.outbox', '{3}', ARRAY[now()::text], 1)`
+	conn := env.db.Connect(t)
+	for change, want := range map[string]string{
+		`snapshot = snapshot`:                            "1",
+		`snapshot = replace(snapshot, 'mark', 'delete')`: "0",
+		`snapshot = replace(snapshot, 'mark', 'keep')`:   "0",
+		`system_id = 1`:                                  "0",
+		`table_oid = 1`:                                  "0",
+	} {
+		results, err := conn.PgConn().Exec(t.Context(), `BEGIN; UPDATE walrelay_state SET `+change+`;`+lookUp+`; ROLLBACK`).ReadAll()
+		check(t, err)
+		if got := string(results[2].Rows[0][0]); got != want {
+			t.Errorf("with %s: got %s, want %s", change, got, want)
+		}
+	}
 }
 
 // A dump does not show when it was taken, so only an id that a later row has proves a loss.

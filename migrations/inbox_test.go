@@ -414,7 +414,7 @@ func TestLostEventsNeedProof(t *testing.T) {
 	role := harness.Name(t)
 	exec(t, conn, `create role `+role+`; create table events (nr int primary key, ref text unique, at timestamptz);
 		insert into events values (1, '1', '2026-01-02'), (2, '2', '2026-01-02'), (3, '3', '2026-01-02');
-		create table walrelay_state (outbox text, shard int, snapshot text, updated_at timestamptz)`)
+		create table walrelay_state (outbox text, shard int, snapshot text, updated_at timestamptz, table_oid oid, system_id bigint)`)
 	t.Cleanup(func() { db.DropRole(t, role) })
 	exec(t, conn, `revoke create on schema public from public`)
 	installInbox(t, conn)

@@ -509,6 +509,7 @@ $body$, position_table));
   -- Returns a 1 for each event whose row this database has lost and a 0 for each other, or '' if it has no outbox of that source.
   -- A missing row may have been deleted. It is lost only if a later row has its serial id, or if it was created after the last
   -- commit that a standby or an archive recovery has replayed. That counts only if it reached the time "since", in Unix milliseconds.
+  -- A writer's clock can be ahead, so it also counts only if the relay marks the rows of this table, and not of one that it was copied from.
   -- Tables of less privileged roles are ignored, because a query could run their code as this function's owner.
   execute format('create or replace function %s(source text, event_ids text[], created_at text[], since bigint)
     returns text language plpgsql %s set row_security = off as %L', lost_events, definer || by_index, $body$
@@ -517,6 +518,7 @@ declare
   t pg_catalog.record;
   mapped pg_catalog.record;
   variables pg_catalog.jsonb;
+  keeps_rows boolean;
   result pg_catalog.text;
 begin
   select o.oid, o.relname::text, s.oid as state, pg_catalog.concat('/', n.nspname, '.', o.relname) as suffix into t
@@ -528,10 +530,12 @@ begin
   end if;
 
   -- The relay's settings give its header outbox_source and its columns; see docs/development/state.md.
-  execute pg_catalog.format($sql$select settings->'variables'::text from %s s, lateral (select s.snapshot::jsonb->'current'::text) c (settings)
+  execute pg_catalog.format($sql$select settings->'variables'::text,
+      s.snapshot::jsonb->>'after_publish'::text = 'mark'::text and s.table_oid = $4 and s.system_id = control.system_identifier
+    from %s s, lateral (select s.snapshot::jsonb->'current'::text) c (settings), pg_catalog.pg_control_system() control
     where s.shard = 65793 and pg_catalog.regexp_replace(s.outbox, '/[0-9]+of[0-9]+$', '') = $1 and $2 = pg_catalog.concat(coalesce(
       settings->'variables'::text->>'ROUTER_SOURCE'::text, pg_catalog.concat(settings->>'service'::text, '/', pg_catalog.current_database())), $3)
-    order by s.updated_at desc limit 1$sql$, t.state::regclass) into variables using t.relname, $1, t.suffix;
+    order by s.updated_at desc limit 1$sql$, t.state::regclass) into variables, keeps_rows using t.relname, $1, t.suffix, t.oid;
 
   select id.attname as id, id.atttypid::regtype::text as type, created.attname as created into mapped
   from pg_catalog.pg_attribute id join pg_catalog.pg_attribute created on created.attrelid = id.attrelid
@@ -547,7 +551,8 @@ begin
     from unnest($1::%4$s[], $2::timestamptz[]) with ordinality e (id, at, n), lateral (
       select pg_catalog.bool_or(o.%3$I = e.at) as same, pg_catalog.bool_or(o.%3$I > e.at) as later from %1$s o where o.%2$I operator(pg_catalog.=) e.id) r$sql$,
     t.oid::regclass, mapped.id, mapped.created, mapped.type)
-  into result using $2, $3, case when $4 > 0::bigint and replayed >= pg_catalog.to_timestamp(($4 - 1::bigint)::float8 / 1000::float8) then replayed end,
+  into result using $2, $3,
+    case when keeps_rows and $4 > 0::bigint and replayed >= pg_catalog.to_timestamp(($4 - 1::bigint)::float8 / 1000::float8) then replayed end,
     mapped.type in ('bigint', 'integer');
   return result;
 end
