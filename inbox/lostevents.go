@@ -15,19 +15,18 @@ import (
 const maxLookups = 1000
 
 // findLostFunc is the type of session.findLost.
-type findLostFunc func(ctx context.Context, p *partition, events []*queuedEvent, since int64) error
+type findLostFunc func(ctx context.Context, p *partition, events []*queuedEvent) error
 
 // markSuspects marks the events that a rewind reads again, if their records name an outbox. One with a UUID does not.
 func (r *receipt) markSuspects(events []*queuedEvent) {
 	for _, e := range events {
-		e.suspect = e.Offset < r.Reread.Offset && e.source() != "" && e.createdAt() != ""
+		e.suspect = e.Offset < r.Reread && e.source() != "" && e.createdAt() != ""
 	}
 }
 
 // checkSuspects looks up the next suspect events of p that have the source of first.
 func (d *dispatcher) checkSuspects(ctx context.Context, p *partition, first *queuedEvent) error {
 	d.mu.Lock()
-	since := p.position.receipt.Reread.At
 	events := []*queuedEvent{first}
 	for _, e := range p.queue[:min(len(p.queue), maxLookups)] {
 		if e != first && e.suspect && e.source() == first.source() {
@@ -36,11 +35,11 @@ func (d *dispatcher) checkSuspects(ctx context.Context, p *partition, first *que
 	}
 	d.mu.Unlock()
 
-	return d.findLost(ctx, p, events, since)
+	return d.findLost(ctx, p, events)
 }
 
 // findLost decides which of events are lost. They stay suspect if the database is unavailable, but not if it refuses the lookup.
-func (s *session[Tx]) findLost(ctx context.Context, p *partition, events []*queuedEvent, since int64) error {
+func (s *session[Tx]) findLost(ctx context.Context, p *partition, events []*queuedEvent) error {
 	var ids, times textArray
 	for _, e := range events {
 		ids.add(&e.ID)
@@ -50,7 +49,7 @@ func (s *session[Tx]) findLost(ctx context.Context, p *partition, events []*queu
 	var isLost string
 	in := s.inbox.on(p.server)
 	err := in.begin(ctx, func(tx Tx) error {
-		return markRefusal(in.call(ctx, tx, &isLost, in.calls.lostEvents, events[0].source(), ids.String(), times.String(), since))
+		return markRefusal(in.call(ctx, tx, &isLost, in.calls.lostEvents, events[0].source(), ids.String(), times.String()))
 	})
 	switch {
 	case errors.Is(err, errServerChanged), errors.Is(err, errConnClosed), ctx.Err() != nil:

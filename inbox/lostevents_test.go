@@ -20,9 +20,8 @@ const skippedAsLost = "event skipped"
 // createOutbox creates an outbox with serial event ids, and what its relay stores about it.
 func (env *rewindEnv) createOutbox(t *testing.T) {
 	env.db.Exec(t, fmt.Sprintf(`CREATE TABLE outbox (id bigint PRIMARY KEY, created_at timestamptz NOT NULL DEFAULT clock_timestamp());
-		CREATE TABLE walrelay_state (outbox text, shard int, table_oid oid, system_id bigint, snapshot text, updated_at timestamptz);
-		INSERT INTO walrelay_state SELECT 'outbox', %s, 'outbox'::regclass, system_identifier,
-			'{"after_publish": "mark", "current": {"service": "shop", "variables": {"OUTBOX_COLUMN_EVENT_ID": "-"}}}' FROM pg_control_system()`, staterow.Settings))
+		CREATE TABLE walrelay_state (outbox text, shard int, snapshot text, updated_at timestamptz);
+		INSERT INTO walrelay_state VALUES ('outbox', %s, '{"current": {"service": "shop", "variables": {"OUTBOX_COLUMN_EVENT_ID": "-"}}}')`, staterow.Settings))
 }
 
 // publish produces an event with the key own for each id, after inserting its row, and one with the key other from another outbox.
@@ -56,8 +55,6 @@ func TestRewindSkipsOwnLostEvents(t *testing.T) {
 	env.publish(t, 2, 3)
 	env.db.Exec(t, `DELETE FROM outbox WHERE id = 3`)
 
-	// The server then recovers like a promoted standby. After a plain crash, it would not report its last commit.
-	env.db.Exec(t, `DO $$ BEGIN EXECUTE format('COPY (SELECT) TO %L', current_setting('data_directory') || '/recovery.signal'); END $$`)
 	loseCommits(t, env.db, func() {
 		stop = env.run(t, inbox.Consumer[pgx.Tx]{})
 		env.publish(t, 4, 5, 6)
@@ -66,32 +63,14 @@ func TestRewindSkipsOwnLostEvents(t *testing.T) {
 	})
 	env.awaitIDs(t, "own", "1")
 
+	env.publish(t, 4, 5) // the missing row of 6 proves no more than that of 3
 	env.run(t, inbox.Consumer[pgx.Tx]{})
 	env.awaitIDs(t, "other", "1 2 3 4 5 6")
-	env.publish(t, 5, 7)
-	env.awaitIDs(t, "own", "1 2 3 5 7")
-	env.expectLogged(t, skippedAsLost, 3)
-	awaitMetrics(t, env.registry, map[string]float64{"records_skipped_total/lost_transaction": 3})
-
-	// The writer's clock may be ahead, so the time of a missing row proves nothing if rows are deleted, or are in another database.
-	lookUp := `SELECT inbox_lost_events('shop/` + env.db.Name + `/public.outbox', '{3}', ARRAY[now()::text], 1)`
-	conn := env.db.Connect(t)
-	for change, want := range map[string]string{
-		`snapshot = snapshot`:                            "1",
-		`snapshot = replace(snapshot, 'mark', 'delete')`: "0",
-		`snapshot = replace(snapshot, 'mark', 'keep')`:   "0",
-		`system_id = 1`:                                  "0",
-		`table_oid = 1`:                                  "0",
-	} {
-		results, err := conn.PgConn().Exec(t.Context(), `BEGIN; UPDATE walrelay_state SET `+change+`;`+lookUp+`; ROLLBACK`).ReadAll()
-		check(t, err)
-		if got := string(results[2].Rows[0][0]); got != want {
-			t.Errorf("with %s: got %s, want %s", change, got, want)
-		}
-	}
+	env.awaitIDs(t, "own", "1 2 3 6 4 5")
+	env.expectLogged(t, skippedAsLost, 2)
+	awaitMetrics(t, env.registry, map[string]float64{"records_skipped_total/lost_transaction": 2})
 }
 
-// A dump does not show when it was taken, so only an id that a later row has proves a loss.
 func TestOwnEventsAfterTheRestoreOfADump(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct{ want, warning string }{

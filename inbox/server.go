@@ -21,12 +21,6 @@ func (id serverID) differs(other serverID) bool {
 	return id.Server != other.Server || (known && id.StatsReset != other.StatsReset)
 }
 
-// recoveredFrom reports whether the server has started or crashed since earlier, and its tables are not from a dump.
-func (id serverID) recoveredFrom(earlier serverID) bool {
-	_, path, _ := strings.Cut(id.Server, " ")
-	return id.differs(earlier) && strings.HasSuffix(earlier.Server, " "+path)
-}
-
 // backendSQL returns serverID.Server, a slash and the backend's process id. Parameter n is the name of the positions' table.
 func backendSQL(n int) string {
 	return fmt.Sprintf("pg_catalog.concat(extract(epoch FROM pg_catalog.pg_postmaster_start_time()), ' ', "+

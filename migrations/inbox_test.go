@@ -414,7 +414,7 @@ func TestLostEventsNeedProof(t *testing.T) {
 	role := harness.Name(t)
 	exec(t, conn, `create role `+role+`; create table events (nr int primary key, ref text unique, at timestamptz);
 		insert into events values (1, '1', '2026-01-02'), (2, '2', '2026-01-02'), (3, '3', '2026-01-02');
-		create table walrelay_state (outbox text, shard int, snapshot text, updated_at timestamptz, table_oid oid, system_id bigint)`)
+		create table walrelay_state (outbox text, shard int, snapshot text, updated_at timestamptz)`)
 	t.Cleanup(func() { db.DropRole(t, role) })
 	exec(t, conn, `revoke create on schema public from public`)
 	installInbox(t, conn)
@@ -425,10 +425,10 @@ func TestLostEventsNeedProof(t *testing.T) {
 		exec(t, conn, fmt.Sprintf(`delete from walrelay_state; insert into walrelay_state values ('events/1of2', %s, '{"current": {"service": "other", "variables":
 			{"ROUTER_SOURCE": "a/b", "OUTBOX_COLUMN_ID": "nr", "OUTBOX_COLUMN_EVENT_ID": "%s", "OUTBOX_COLUMN_CREATED_AT": "at"}}}')`, staterow.Settings, eventID))
 		// The rows are the same, later, earlier and missing.
-		expect(t, conn, `inbox_lost_events('`+source+`', '{1,2,3,4}', '{2026-01-02,2026-01-01,2026-01-03,2026-01-03}', 0)`, want)
+		expect(t, conn, `inbox_lost_events('`+source+`', '{1,2,3,4}', '{2026-01-02,2026-01-01,2026-01-03,2026-01-03}')`, want)
 	}
 	lost("a/b/public.events", "-", "0100")
-	lost("a/b/public.events", "ref", "0000") // the application may reuse a text id after deleting its row
+	lost("a/b/public.events", "ref", "") // the application may reuse a text id after deleting its row
 	lost("a/c/public.events", "-", "")
 	lost("a/b/public.other", "-", "")
 	exec(t, conn, `alter table events owner to `+role)
