@@ -292,7 +292,7 @@ func TestEarlierTopicsWithoutACLs(t *testing.T) {
 	f.Setenv("KAFKA_SASL_USERNAME", "auditor")
 	wantCounts(t, run(t, f, 0), audit.Counts{Rows: 3, Found: 1, Unknown: 2})
 	listEvents(t, f, "unverified unverified on_kafka")
-	fixture.Contains(t, command(t, f, "events"), "no group visible", "the ACL Describe")
+	fixture.Contains(t, command(t, f, "events"), "no group visible", "the ACL Describe", "the last seven days")
 
 	f.Setenv("ROUTER_TOPIC", "unreadable")
 	fixture.Contains(t, strings.Join(listEvents(t, f, "unchecked unchecked unchecked").Limits, "\n"), "grant the Kafka user Read")

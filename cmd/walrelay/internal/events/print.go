@@ -51,7 +51,7 @@ func (r result) print(w io.Writer, q audit.Query, program string) error {
 		return err
 	}
 
-	for i, note := range r.notes() {
+	for i, note := range r.notes(q) {
 		if i == 0 {
 			fmt.Fprintln(w)
 		}
@@ -122,9 +122,11 @@ func (e event) readers() string {
 	return "-"
 }
 
-func (r result) notes() (notes []string) {
+func (r result) notes(q audit.Query) (notes []string) {
 	if r.More {
 		notes = append(notes, fmt.Sprintf("These are the newest %d events that match. To see older ones, raise --limit.", len(r.Events)))
+	} else if q.SinceIsDefault && !r.Since.IsZero() && len(r.Events) > 0 {
+		notes = append(notes, "These are the events of the last seven days. To see older ones, pass --since.")
 	}
 	notes = append(notes, r.Limits...)
 
@@ -132,7 +134,7 @@ func (r result) notes() (notes []string) {
 		notes = append(notes, "A record with another topic, key, value or partition has the event's id, but is not what its row and the settings yield now.")
 	}
 	if slices.ContainsFunc(r.Events, func(e event) bool { return e.NotReadBy != nil && len(e.NotReadBy)+len(e.PassedBy) == 0 }) {
-		notes = append(notes, "Kafka shows a consumer group only to a user who has the ACL Describe on it.")
+		notes = append(notes, "Either no consumer group has read the topic, or this Kafka user lacks the ACL Describe on the groups.")
 	}
 	if slices.ContainsFunc(r.Events, func(e event) bool { return len(e.PassedBy) > 0 }) {
 		notes = append(notes, "A group may have failed to handle an event that it has read. Check that on its database: walrelay inbox list")
