@@ -113,15 +113,15 @@ func equal(t *testing.T, got, want string) {
 func TestInboxListShowsBlockedKeys(t *testing.T) {
 	t.Parallel()
 	db := withFailedEvents(t)
-	const want = `SINCE (UTC)       CONSUMER  KEY  REASON  TOPIC    TRIES  BLOCKS  EVENT ID
-TIME  billing   a    error   orders   1      2       a1
+	const want = `SINCE (UTC)       CONSUMER  KEY  REASON  TOPIC    RETRIES  BLOCKS  EVENT ID
+TIME  billing   a    error   orders   0        2       a1
   not a \x1bnumber
-TIME  billing   a    error   refunds  1      -       a1#from:refunds
+TIME  billing   a    error   refunds  0        -       a1#from:refunds
   no such order
-TIME  billing   -    error   orders   1      -       n1
+TIME  billing   -    error   orders   0        -       n1
   binary
-TIME  billing   -    error   orders   1      -       n2
-TIME  mail      a    error   orders   1      -       a1
+TIME  billing   -    error   orders   0        -       n2
+TIME  mail      a    error   orders   0        -       a1
   timeout
 
 7 events of 5 keys, the oldest since TIME UTC (1 h ago)
@@ -130,7 +130,7 @@ Details: walrelay inbox show <event id>. After you fix the cause, the consumer's
 	equal(t, db.inbox(t, 0, "list"), want)
 	equal(t, db.inbox(t, 0, "list", "--limit=0"), want)
 	fixture.Contains(t, db.inbox(t, 0, "list", "--limit=1"), "7 events of 5 keys", "These are the first 1;")
-	fixture.Contains(t, db.inbox(t, 0, "list", "--events", "--limit=6"), "blocked  orders   -      -       a3\n", "These are the first 6;")
+	fixture.Contains(t, db.inbox(t, 0, "list", "--events", "--limit=6"), "blocked  orders   -        -       a3\n", "These are the first 6;")
 	equal(t, db.inbox(t, 0, "list", "--consumer=mail", "--json"), `{"letter":8,"consumer":"mail","event_id":"a1","topic":"orders","key":"a",`+
 		`"reason":"poison","error":"timeout","attempts":1,"held_at":"TIME","blocks":0}`+"\n")
 
@@ -172,7 +172,7 @@ func TestInboxShow(t *testing.T) {
 failed    since TIME UTC (1 h ago)
 reason    error
 error     not a\n\x1bnumber
-tried     1 time
+retried   0 times
 topic     orders
 key       a
 blocks    2 events

@@ -35,6 +35,9 @@ func (e *event) queue() queue {
 	return queue{consumer: e.Consumer, topic: e.Topic, key: *e.Key}
 }
 
+// retries is how often the event has failed again since it was stored. The tries before that are not recorded.
+func (e *event) retries() int { return max(0, e.Attempts-1) }
+
 // blockedMessage is part of the error WR001, which a consumer stores as the reason of an event that it has not tried.
 const blockedMessage = " is blocked: an earlier event of its key is dead-lettered"
 

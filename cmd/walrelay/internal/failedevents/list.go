@@ -81,9 +81,9 @@ func summarize(events []*event) totals {
 func printList(w io.Writer, inbox outbox.Table, events []*event, sum totals, all int) error {
 	lines := make([]display.Line, len(events))
 	for i, e := range events {
-		var tries, blocks string
+		var retries, blocks string
 		if e.Reason == settle.Poison {
-			tries = strconv.Itoa(e.Attempts)
+			retries = strconv.Itoa(e.retries())
 		}
 		if e.Blocks > 0 {
 			blocks = strconv.Itoa(e.Blocks)
@@ -91,10 +91,10 @@ func printList(w io.Writer, inbox outbox.Table, events []*event, sum totals, all
 
 		lines[i].Error = e.cause()
 		lines[i].Cells = []string{e.StoredAt.UTC().Format(printer.MinuteLayout), printer.Escape(e.Consumer), printer.Clip(display.Key(e.Key), 16),
-			display.Reason(e.Reason), printer.Clip(printer.Dash(e.Topic), 32), printer.Dash(tries), printer.Dash(blocks), printer.Escape(e.EventID)}
+			display.Reason(e.Reason), printer.Clip(printer.Dash(e.Topic), 32), printer.Dash(retries), printer.Dash(blocks), printer.Escape(e.EventID)}
 	}
 
-	table := display.Table{Header: []string{"SINCE (UTC)", "CONSUMER", "KEY", "REASON", "TOPIC", "TRIES", "BLOCKS", "EVENT ID"}}
+	table := display.Table{Header: []string{"SINCE (UTC)", "CONSUMER", "KEY", "REASON", "TOPIC", "RETRIES", "BLOCKS", "EVENT ID"}}
 	if err := table.Print(w, lines); err != nil {
 		return err
 	}

@@ -61,9 +61,9 @@ func (f *flags) show(ctx context.Context, w io.Writer, s store) error {
 
 // printEvent prints an event with its record.
 func printEvent(w io.Writer, inbox outbox.Table, e *event, record []deadletter.Field) error {
-	var tried, blocks string
+	var retried, blocks string
 	if e.Reason == settle.Poison {
-		tried = printer.Count(e.Attempts, "time")
+		retried = printer.Count(e.retries(), "time")
 	}
 	if e.Blocks > 0 {
 		blocks = printer.Count(e.Blocks, "event")
@@ -74,7 +74,7 @@ func printEvent(w io.Writer, inbox outbox.Table, e *event, record []deadletter.F
 		{"failed", display.Since(e.StoredAt)},
 		{"reason", display.Reason(e.Reason)},
 		{"error", e.Error},
-		{"tried", tried},
+		{"retried", retried},
 		{"topic", e.Topic},
 		{"key", display.Key(e.Key)},
 		{"blocks", blocks},
