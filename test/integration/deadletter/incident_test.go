@@ -212,7 +212,7 @@ func TestIndexesChangeNoResult(t *testing.T) {
 			if b.Code(t) != 0 {
 				t.Fatal(b.Log())
 			}
-			text += b.Log()
+			text += strings.Join(strings.Fields(b.Log()), " ")
 		}
 
 		store, conn, schema, survey := openStore(t, f)
@@ -224,7 +224,8 @@ func TestIndexesChangeNoResult(t *testing.T) {
 		return text + fmt.Sprint(topics, rows) + f.DB.Text(t, "SELECT array_agg(letter ORDER BY letter) FROM outbox_dead_letter l WHERE "+where)
 	}
 
-	want := output(fixture.Release(t, fixture.LatestRelease))
+	renamed := strings.NewReplacer(" poison ", " error ", " behind ", " blocked ") // in the tables, but not in JSON
+	want := renamed.Replace(output(fixture.Release(t, fixture.LatestRelease)))
 	if output(fixture.Build(t)) != want {
 		t.Error("the results differ with the indexes")
 	}
