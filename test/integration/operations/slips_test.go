@@ -34,9 +34,9 @@ func TestCommandsNameALostVariable(t *testing.T) {
 
 	f.Setenv("ROUTER_TOPIC", "")
 	const difference = "ROUTER_TOPIC is {service}.{aggregate}.{event} instead of {service}.{aggregate}"
-	first, rest, _ := strings.Cut(f.Walrelay(t, 1, "audit"), "\n")
+	first, rest, _ := strings.Cut(f.Walrelay(t, 0, "audit"), "\n")
 	fixture.Contains(t, first, difference, "before any replay")
-	fixture.Contains(t, rest, "2  UNVERIFIED", "0  missing")
+	fixture.Contains(t, rest, "2  on Kafka", "0  missing") // where the stored settings have sent them
 	fixture.Contains(t, replay(t, f, 0, "--all"), difference, "2 events published again")
 	fixture.Contains(t, f.Walrelay(t, 1, "slot", "recover"), difference)
 
