@@ -77,6 +77,7 @@ func TestLeavingKeepWaitsForALockedRow(t *testing.T) {
 		return len(s.ToDo) == 1 && strings.Contains(s.ToDo[0].Text, "keep is in progress") && s.Ready && s.Pending != nil && *s.Pending == 0
 	})
 
+	in.await("1", "SELECT count(published_at) FROM outbox WHERE payload = '3'") // a kill before the mark would repeat the event
 	relay.Kill(t)
 	if _, err := locker.Exec(t.Context(), "ROLLBACK"); err != nil {
 		t.Fatal(err)
