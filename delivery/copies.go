@@ -28,8 +28,8 @@ func (w *Window) copyRow(ev *outbox.Event, row checkpoint.Row, token uint64) {
 		return
 	}
 
-	w.Shared.Isolation.copyRows--
-	if w.Shared.Isolation.copyRows <= 0 {
+	w.isolation.copyRows--
+	if w.isolation.copyRows <= 0 {
 		r.disable()
 		return
 	}

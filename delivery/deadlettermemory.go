@@ -17,8 +17,8 @@ const (
 func (d *DeadLetters) ReserveMemory(keys, remembered int) {
 	const unit = 1 << 20 // spares the counter a call for each dead letter
 	bytes := (int64(keys)*bytesPerKey + int64(remembered)*bytesPerRememberedRow) / unit * unit
-	if d.Memory != nil && bytes != d.reserved {
-		d.Memory.AddDeadLetterBytes(bytes - d.reserved)
+	if d.memory != nil && bytes != d.reserved {
+		d.memory.AddDeadLetterBytes(bytes - d.reserved)
 		d.reserved = bytes
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/size"
 	"walrelay/outbox"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/settle"
@@ -25,58 +26,59 @@ type Router interface {
 	Key(*outbox.Event) []byte
 }
 
-// DeadLetters buffers rows for the dead-letter table, and logs and counts them. Only the active
+// DeadLetterOptions configure DeadLetters.
+type DeadLetterOptions struct {
+	Buffer      *settle.DeadLetterBuffer // nil if the relay halts at a poison row
+	Router      Router
+	Program     table.Program
+	MemoryLimit size.Bytes         // RELAY_MEMORY_LIMIT, which limits the blocked keys
+	Memory      MemoryCounter      // may be nil
+	Discarded   prometheus.Counter // if set, counts the unpublishable rows that got no dead letter because they were marked
+	Registry    prometheus.Registerer
+	Log         *slog.Logger
+}
+
+// DeadLetters decides which rows go to the dead-letter table, and buffers and counts them. Only the active
 // session's goroutine may modify it.
 type DeadLetters struct {
 	Buffer    *settle.DeadLetterBuffer
 	Diversion Diversion
-	Program   table.Program
 	KeyLimit  deadletter.KeyLimit // constant
-	Memory    MemoryCounter       // may be nil
 
-	known Known
+	router Router
+	log    *slog.Logger
+	report *deadLetterReport
+	known  Known
 
 	// former stands in for Buffer in a relay that halts, and knows only the completed dead letters. See SetFormer.
 	former *settle.DeadLetterBuffer
 
-	// Discarded, if set, counts the unpublishable rows that got no dead letter because they were marked.
-	Discarded prometheus.Counter
-
-	log    *slog.Logger
-	rows   *prometheus.CounterVec
-	router Router
-
-	threshold    int // the highest of warnThresholds currently reached
-	nearKeyLimit bool
-	reserved     int64                // bytes in Memory
-	lines        map[string]*rowsLine // by message; only the Settler's goroutine uses it
+	memory   MemoryCounter
+	reserved int64 // bytes in memory
 
 	count    atomic.Int64 // dead letters not yet published or discarded, including buffered ones
 	rejected atomic.Int64 // poison rows since the process started
 	skipped  atomic.Int64
 }
 
-// warnThresholds are the numbers of dead letters at which a warning is logged.
-var warnThresholds = [...]int{1_000, 10_000, 100_000}
-
 // NewDeadLetters registers the dead-letter metrics.
-func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, deadLetters *settle.DeadLetterBuffer, router Router) *DeadLetters {
-	d := &DeadLetters{Buffer: deadLetters, KeyLimit: deadletter.KeyLimitFor(0), log: log, router: router}
-	d.rows = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "walrelay_rows_held_total",
-		Help: "Dead letters written, by reason: poison (cannot be published), behind (blocked by another) or paused (paused topic)."},
-		[]string{"reason"})
-	for _, reason := range []settle.DeadLetterReason{settle.Poison, settle.Blocked, settle.Paused} {
-		d.rows.WithLabelValues(string(reason))
+func NewDeadLetters(o DeadLetterOptions) *DeadLetters {
+	limit := deadletter.KeyLimitFor(o.MemoryLimit)
+	d := &DeadLetters{Buffer: o.Buffer, KeyLimit: limit, router: o.Router, log: o.Log, report: newDeadLetterReport(o), memory: o.Memory}
+	if o.Buffer != nil {
+		o.Buffer.OnResult = d.onResult
 	}
-
-	reg.MustRegister(d.rows)
-	if deadLetters != nil {
-		d.lines = make(map[string]*rowsLine)
-		deadLetters.OnResult = d.report
-	}
-
 	return d
+}
+
+// onResult receives the fate of a buffered row from the Settler. Until then it may still get no dead
+// letter, because the table's row can be marked or deleted already.
+func (d *DeadLetters) onResult(row checkpoint.Row, key []byte, deadLetter settle.DeadLetter, result settle.Outcome) {
+	if result != settle.Touched {
+		d.count.Add(-1)
+		d.skipped.Add(1)
+	}
+	d.report.row(row, key, deadLetter, result)
 }
 
 // Topic returns the topic of an event, ignoring an invalid per-row override. It returns "" if the
@@ -188,35 +190,12 @@ func (d *DeadLetters) Rows() int { return int(d.count.Load()) }
 func (d *DeadLetters) onResize() {
 	keys, _ := d.Buffer.Counts()
 	d.ReserveMemory(keys, len(d.known.Completed)+len(d.known.Unblocking))
-	d.warnIfGrowing(keys)
-}
-
-// warnIfGrowing logs each time the count rises past one of warnThresholds, or the blocked keys come near their limit.
-func (d *DeadLetters) warnIfGrowing(keys int) {
-	rows := d.Rows()
-	reached := 0
-	for _, n := range warnThresholds {
-		if rows >= n {
-			reached = n
-		}
-	}
-
-	if reached > d.threshold {
-		d.log.Warn("dead letters are accumulating", "rows", rows,
-			"remedy", "find the cause with "+d.Program.Command("dead-letter list")+", fix it, then run "+d.Program.Command("dead-letter retry"))
-	}
-	d.threshold = reached
-
-	near := d.KeyLimit.Near(keys)
-	if near && !d.nearKeyLimit {
-		d.log.Warn("many keys are blocked: above the limit, the relay cannot start or reconnect", "keys", keys, "limit", int(d.KeyLimit),
-			"remedy", deadletter.KeyAdvice(keys))
-	}
-	d.nearKeyLimit = near
+	d.report.warnIfGrowing(d.Rows())
+	d.report.warnIfNearLimit(keys, d.KeyLimit)
 }
 
 // WarnIfOmitted logs if a stream that starts at an LSN can deliver dead-lettered rows that Covers does not know.
-// replays is StreamStart.Replays.
+// replays is Session.Replays.
 func (d *DeadLetters) WarnIfOmitted(confirmed pglogrepl.LSN, replays bool) {
 	if slices.ContainsFunc(d.known.Omitted, func(o deadletter.Omitted) bool { return o.Replayable(confirmed, replays) }) {
 		d.log.Warn("the slot can replay more dead-lettered events than the relay remembers: older ones may be published, even if they were retried or discarded",
@@ -254,7 +233,7 @@ func (d *DeadLetters) rowGoneError(row checkpoint.Row) error {
 	case settle.Blocked:
 		why = "an earlier row with the same key and topic is dead-lettered"
 	case settle.Paused:
-		why = (&PausedError{Topic: deadLetter.Topic, program: d.Program}).Error()
+		why = (&PausedError{Topic: deadLetter.Topic, program: d.report.program}).Error()
 	}
 
 	return &PoisonError{Row: row, Position: deadLetter.Position, Err: errors.New(why),

@@ -1,5 +1,8 @@
 // Package delivery takes a row from either source, streaming or polling, to Kafka or the
 // dead-letter table. It reaches Kafka only through the Publisher interface. Users may not rely on this package.
+//
+// The sources work with three values, each with its own lifetime. [Deps] is constant, [Memory] is what one session
+// leaves to the next, and a [Session] holds the conditions of one session.
 package delivery
 
 import (
@@ -8,73 +11,57 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/logonce"
 	"walrelay/outbox"
 	"walrelay/postgres/leader"
 	"walrelay/postgres/table"
 	"walrelay/sink/topicdelay"
 )
 
-// Shared holds the dependencies of both sources. It outlives their sessions.
-type Shared struct {
-	Outbox      *table.Outbox // complete before the sources are created, and read-only afterwards
-	Publisher   Publisher
-	DeadLetters *DeadLetters
-	Isolation   *Isolation
-	Metrics     Metrics
-	RowLimit    int // bytes; payload and headers of a larger row are not read
-	Log         *slog.Logger
-
-	// Lease is renewed by the session. In at-least-once, no record is sent to Kafka without it.
-	Lease leader.Lease
-
-	// The relay selects these implementations once, at startup.
+// Deps holds the dependencies of both sources. The relay selects them at startup, and never replaces them.
+type Deps struct {
+	Outbox    *table.Outbox // read-only
+	Publisher Publisher
 	Guarantee Guarantee
-	Tables    Tables
+	Lease     *leader.Lease // renewed by the session; in at-least-once, no record is sent to Kafka without it
+	Metrics   Metrics
+	RowLimit  int // bytes; payload and headers of a larger row are not read
+	Log       *slog.Logger
 
-	// Settled is advanced by the sessions. The relay compares it between them.
-	Settled Progress
-
-	// What one session leaves to the next.
-	Leadership Leadership
-
-	Anomalies   Anomalies
-	WaitContact WaitContact
-
-	session latestSession
+	Tables            Tables
+	DeadLetters       *DeadLetters
+	UnusedDeadLetters UnusedDeadLetters
 }
 
-// Anomalies records the unusual rows that the relay has met, so that it can report them across sessions.
-type Anomalies struct {
-	Locks LockWatch
-
-	warnedRemoved atomic.Bool
-	warnedIgnored atomic.Bool
-	unstored      unstoredRows
-}
-
-// Progress is how far the sources have got.
-type Progress struct {
-	LSN  pglogrepl.LSN // the last stream settled all rows before it
-	Rows uint64        // rows read from a table and settled
+// OrderKey returns the key within which the event's row must be settled in order, or nil.
+func (d *Deps) OrderKey(ev *outbox.Event) []byte {
+	if !d.Guarantee.SettlesInOrder() {
+		return nil
+	}
+	return d.DeadLetters.router.Key(ev)
 }
 
 // Tables maintains walrelay_state and the dead-letter table, under the advisory lock.
 type Tables interface {
 	// Ensure creates missing tables if the role may, and reports dropped ones. Sessions call it
-	// through Shared.Admit. It fails if the sharding record forbids the session to publish.
+	// through Memory.Admit. It fails if the sharding record forbids the session to publish.
 	Ensure(context.Context, *pgx.Conn, table.Info) (Admission, error)
 	// Check returns an error, which ends the session, if a table was dropped since Ensure.
 	Check(context.Context, *pgx.Conn) error
 }
 
-// NoTables is the Tables of a relay that has no tables of its own.
+// UnusedDeadLetters examines the dead-letter table for a relay that does not use it. See deadletter.Store.
+type UnusedDeadLetters interface {
+	MayHaveReadableRows(context.Context, *pgx.Conn) (bool, error)
+	CheckUnused(ctx context.Context, conn *pgx.Conn, why string) (warning string, err error)
+}
+
+// NoTables is the Tables and the UnusedDeadLetters of a relay that has no tables of its own.
 type NoTables struct{}
 
 func (NoTables) Ensure(context.Context, *pgx.Conn, table.Info) (Admission, error) {
@@ -82,6 +69,10 @@ func (NoTables) Ensure(context.Context, *pgx.Conn, table.Info) (Admission, error
 }
 
 func (NoTables) Check(context.Context, *pgx.Conn) error { return nil }
+
+func (NoTables) MayHaveReadableRows(context.Context, *pgx.Conn) (bool, error) { return false, nil }
+
+func (NoTables) CheckUnused(context.Context, *pgx.Conn, string) (string, error) { return "", nil }
 
 // Publisher produces events to Kafka. Only the session's goroutine calls Publish, in source order.
 // Publish must not block or retain ev.
@@ -121,7 +112,7 @@ type Acker interface {
 }
 
 // BackPressure warns if unavailable topics block all others. The zero value is ready to use.
-type BackPressure struct{ warnedAt time.Time }
+type BackPressure struct{ logged logonce.Messages }
 
 const (
 	backPressureLogInterval = time.Minute
@@ -131,13 +122,10 @@ const (
 // WarnIfBlocked logs, at most once a minute, if every record in flight is waiting for an
 // unavailable topic. waiting holds the number of such records by topic.
 func (b *BackPressure) WarnIfBlocked(log *slog.Logger, waiting map[string]int, inFlight int) {
-	if len(waiting) == 0 || time.Since(b.warnedAt) < backPressureLogInterval {
-		return
-	}
 	for _, n := range waiting {
 		inFlight -= n
 	}
-	if inFlight > 0 {
+	if len(waiting) == 0 || inFlight > 0 || !b.logged.Due("blocked", backPressureLogInterval) {
 		return
 	}
 
@@ -149,16 +137,9 @@ func (b *BackPressure) WarnIfBlocked(log *slog.Logger, waiting map[string]int, i
 		}
 	}
 
-	b.warnedAt = time.Now()
 	log.Warn("all topics are blocked: events for unavailable topics fill the in-flight window", "waiting", listed, "topic_count", len(waiting))
 }
 
 // ErrPending means that a Publisher cannot accept an event yet, for example while it loads topic
 // metadata. The source retries the event.
 var ErrPending = errors.New("the publisher cannot accept the event yet")
-
-// AddRows counts rows that were read from a table and settled.
-func (p *Progress) AddRows(n int) { p.Rows += uint64(n) }
-
-// SetLSN records how far the last stream has settled.
-func (p *Progress) SetLSN(lsn pglogrepl.LSN) { p.LSN = lsn }

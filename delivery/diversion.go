@@ -42,6 +42,9 @@ func (d *Diversion) Begin(possible bool) (unavailable []string) {
 	return d.topics
 }
 
+// AllowsBackgroundRetry reports whether the session may leave work to a BackgroundRetry.
+func (d *Diversion) AllowsBackgroundRetry(s Session) bool { return d.Enabled() && !s.Replays }
+
 // StartBackgroundRetry diverts the topics of a background retry for the rest of the session.
 func (d *Diversion) StartBackgroundRetry(r BackgroundRetry, topics []string) {
 	d.BackgroundRetry = r

@@ -103,7 +103,7 @@ func (e *PausedError) Error() string {
 func (e *PausedError) DeadLetter() (topic, code string) { return e.Topic, "paused" }
 
 // TooLargeError rejects a row that is too large to read into memory.
-type TooLargeError struct{ bytes, Limit int } // Bytes is 0 if unknown
+type TooLargeError struct{ bytes, Limit int } // bytes is 0 if unknown
 
 func (e *TooLargeError) Error() string {
 	size := "payload and headers have"

@@ -24,7 +24,7 @@ func TestUnknownPayloadThatCannotBeDeadLettered(t *testing.T) {
 
 // Undoing a rename publishes the event, so discarding it must not look like an equal choice.
 func TestDiscardOfAnUnidentifiedRow(t *testing.T) {
-	deadLetters := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), nil, nil)
+	deadLetters := NewDeadLetters(DeadLetterOptions{Registry: prometheus.NewRegistry(), Log: slog.New(slog.DiscardHandler)})
 
 	for want, cause := range map[string]error{
 		"; or discard the event, but only if no column was renamed: SQL": &decoder.ShapeError{Missing: true, Column: "seq", Variable: "OUTBOX_COLUMN_ID"},

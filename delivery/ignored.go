@@ -3,9 +3,11 @@ package delivery
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/logonce"
@@ -14,53 +16,55 @@ import (
 	"walrelay/postgres/table"
 )
 
-// unstoredRows holds the ignored rows that walrelay_state does not have yet.
-type unstoredRows struct {
-	sync.Mutex
-	rows table.Unsent
+// IgnoredRows counts the new rows that were not pending, and keeps retention from deleting them. It is safe for concurrent use.
+type IgnoredRows struct {
+	outbox  *table.Outbox
+	counter prometheus.Counter
+	log     *slog.Logger
+	logged  logonce.Messages
+
+	mu       sync.Mutex
+	unstored table.Unsent // the rows that walrelay_state does not have yet
 }
 
-// CountIgnored counts new rows that were not pending, and warns of the first. Any goroutine may call it.
-func (s *Shared) CountIgnored(rows int, model *table.Model) {
-	s.Metrics.Ignored.Add(float64(rows))
-	if s.Anomalies.warnedIgnored.Swap(true) {
+// Count counts such rows, and warns of the first.
+func (ig *IgnoredRows) Count(rows int, model *table.Model) {
+	ig.counter.Add(float64(rows))
+	if !ig.logged.First("ignored") {
 		return
 	}
 
-	name := s.Outbox.Table.String()
-	logonce.Warn(s.Log, "ignored rows of "+name, "new rows are ignored, because they are not pending",
+	name := ig.outbox.Table.String()
+	logonce.Warn(ig.log, "ignored rows of "+name, "new rows are ignored, because they are not pending",
 		"table", name, "pending_if", model.PendingSQL(""), "remedy", table.IgnoredRemedy)
 }
 
-// KeepIgnored protects rows from the retention of this process, and after StoreIgnored from that of any other.
-// Any goroutine may call it, as well as the next two methods.
-func (s *Shared) KeepIgnored(rows table.Unsent) {
-	if s.Outbox.AfterPublish != checkpoint.Mark {
+// Keep protects rows from the retention of this process, and after Store from that of any other.
+func (ig *IgnoredRows) Keep(rows table.Unsent) {
+	if ig.outbox.AfterPublish != checkpoint.Mark {
 		return
 	}
 
-	u := &s.Anomalies.unstored
-	u.Lock()
-	defer u.Unlock()
-	u.rows = u.rows.Union(rows)
+	ig.mu.Lock()
+	defer ig.mu.Unlock()
+	ig.unstored = ig.unstored.Union(rows)
 }
 
-// UnstoredIgnored returns the rows of KeepIgnored that may not be stored yet.
-func (s *Shared) UnstoredIgnored() table.Unsent {
-	u := &s.Anomalies.unstored
-	u.Lock()
-	defer u.Unlock()
-	return u.rows
+// Unstored returns the rows of Keep that may not be stored yet.
+func (ig *IgnoredRows) Unstored() table.Unsent {
+	ig.mu.Lock()
+	defer ig.mu.Unlock()
+	return ig.unstored
 }
 
-// StoreIgnored writes the rows of KeepIgnored to walrelay_state. If that is locked or unusable, they wait for the next call.
-func (s *Shared) StoreIgnored(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	rows := s.UnstoredIgnored()
+// Store writes the rows of Keep to walrelay_state. If that is locked or unusable, they wait for the next call.
+func (ig *IgnoredRows) Store(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+	rows := ig.Unstored()
 	if len(rows.Ranges) == 0 {
 		return nil
 	}
 
-	err := state.For(s.Outbox).AddIgnored(ctx, conn, info, rows)
+	err := state.For(ig.outbox).AddIgnored(ctx, conn, info, rows)
 	if errors.Is(err, state.ErrLocked) || postgres.IsLockTimeout(err) || postgres.IsUnreadable(err) {
 		return nil
 	}
@@ -68,9 +72,8 @@ func (s *Shared) StoreIgnored(ctx context.Context, conn *pgx.Conn, info table.In
 		return err
 	}
 
-	u := &s.Anomalies.unstored
-	u.Lock()
-	defer u.Unlock()
-	u.rows = u.rows.Without(rows)
+	ig.mu.Lock()
+	defer ig.mu.Unlock()
+	ig.unstored = ig.unstored.Without(rows)
 	return nil
 }

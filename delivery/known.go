@@ -57,7 +57,7 @@ func (d *DeadLetters) TakeUnblocking(rows []checkpoint.Pending) (published []che
 
 // forget frees the rows that the previous session has loaded. A relay that halts keeps them until ClearFormer.
 func (d *DeadLetters) forget() {
-	if d != nil && d.Buffer != nil {
+	if d.Buffer != nil {
 		d.known = Known{KeyFormat: d.known.KeyFormat}
 	}
 }

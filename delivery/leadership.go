@@ -3,7 +3,6 @@ package delivery
 import (
 	"context"
 	"errors"
-	"sync"
 	"sync/atomic"
 
 	"github.com/jackc/pglogrepl"
@@ -17,12 +16,16 @@ import (
 // known to be the last record of its key. Memory that relies on that, and is not in Carried, must record its term.
 type Term int
 
-// Leadership relates a session to the earlier ones of its process. The zero value is ready to use.
+// Leadership relates a session to the earlier ones of its process.
 //
 // Every leader stores the name of its process in walrelay_state before it publishes. If a session finds its own name
 // there, no other relay has published since. After a failover the name can be an old one, so the server is checked too.
 type Leadership struct {
-	carried carried
+	outbox    *table.Outbox
+	guarantee Guarantee
+	process   state.Process
+
+	carried *Carried
 	term    Term
 
 	// interrupted is set if a session has failed, so that PostgreSQL may have crashed since. The recovery from the crash
@@ -31,58 +34,51 @@ type Leadership struct {
 
 	serverStart string      // table.Info.ServerStart of the last session; empty before the first
 	claimed     atomic.Bool // this session has found or stored the name of its process
-
-	naming  sync.Once
-	process state.Process
 }
 
 // Process returns the name of this process in walrelay_state.
-func (l *Leadership) Process() state.Process {
-	l.naming.Do(func() { l.process = state.NewProcess() })
-	return l.process
-}
+func (l *Leadership) Process() state.Process { return l.process }
+
+// isSameServer reports whether the last session was admitted on this server.
+func (l *Leadership) isSameServer(info table.Info) bool { return l.serverStart == info.ServerStart }
 
 // checkContinuity clears what another server or another leader has made untrue. Without walrelay_state another leader
 // leaves no trace, so nothing is carried.
-func (s *Shared) checkContinuity(ctx context.Context, conn *pgx.Conn, info table.Info, hasState bool) error {
-	l := &s.Leadership
+func (l *Leadership) checkContinuity(ctx context.Context, conn *pgx.Conn, info table.Info, a Admission) error {
 	first := l.serverStart == ""
-	sameServer := l.serverStart == info.ServerStart
+	sameServer := l.isSameServer(info)
 	l.serverStart = info.ServerStart
 	l.claimed.Store(false)
 
-	if !sameServer || !hasState {
-		s.Leadership.carried = carried{}
+	if !sameServer || !a.HasState {
+		*l.carried = Carried{}
 	}
-	if !sameServer && s.DeadLetters != nil {
-		s.DeadLetters.Buffer.ForgetSettled()
-	}
-	if !first && (l.interrupted || !sameServer) && info.Model.ReusableIDs() && !s.Guarantee.Transactional() {
-		s.EndTerm() // the server may have lost the commit of a published row, and given its id to a new one
+	if !first && (l.interrupted || !sameServer) && info.Model.ReusableIDs() && !l.guarantee.Transactional() {
+		l.EndTerm() // the server may have lost the commit of a published row, and given its id to a new one
 	}
 
 	l.interrupted = false
-	if first || !hasState {
+	if first || !a.HasState {
 		return nil
 	}
 
-	last, err := state.For(s.Outbox).ReadLastLeader(ctx, conn)
+	last, err := state.For(l.outbox).ReadLastLeader(ctx, conn)
 	if err != nil {
 		return err
 	}
-	if last.Process != l.Process() {
-		s.EndTerm()
+	if last.Process != l.process {
+		l.EndTerm()
 	}
 
-	l.claimed.Store(last.Process == l.Process())
+	l.claimed.Store(last.Process == l.process)
 	return nil
 }
 
 // EndTerm voids what this process remembers of published rows, as if another relay had led. Exactly-once restores the
 // carried rows from its checkpoint record.
-func (s *Shared) EndTerm() {
-	s.Leadership.term++
-	s.Leadership.carried = carried{}
+func (l *Leadership) EndTerm() {
+	l.term++
+	*l.carried = Carried{}
 }
 
 var errReplaced = errors.New("another relay has become the leader")
@@ -92,18 +88,17 @@ var errReplaced = errors.New("another relay has become the leader")
 //
 // conn need not hold the advisory lock, so the session may have been replaced without knowing. If it then stored its name
 // again, its next session would not notice the other leader. A session therefore replaces another name at most once.
-func (s *Shared) Claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, storedFrom func(last state.LastLeader) pglogrepl.LSN) error {
-	l := &s.Leadership
-	t := state.For(s.Outbox)
+func (l *Leadership) Claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, storedFrom func(last state.LastLeader) pglogrepl.LSN) error {
+	t := state.For(l.outbox)
 	last, err := t.ReadLastLeader(ctx, conn)
 	if err != nil {
 		return err
 	}
-	if last.Process != l.Process() && l.claimed.Load() {
+	if last.Process != l.process && l.claimed.Load() {
 		return errReplaced
 	}
 
-	if err := t.ReplaceLastLeader(ctx, conn, tableOID, last, state.LastLeader{Process: l.Process(), StoredFrom: storedFrom(last)}); err != nil {
+	if err := t.ReplaceLastLeader(ctx, conn, tableOID, last, state.LastLeader{Process: l.process, StoredFrom: storedFrom(last)}); err != nil {
 		return err
 	}
 

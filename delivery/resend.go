@@ -63,15 +63,14 @@ func (r *resender) disable() {
 // it before the first row.
 func (w *Window) EnableResend(o ResendOptions) {
 	r := &w.resend
-	s := w.Shared.Isolation
-	if s.IsRejection == nil || s.copyRows <= 0 {
+	if w.isolation.IsRejection == nil || w.isolation.copyRows <= 0 {
 		return
 	}
 
 	r.options = o
-	r.isRejection = s.IsRejection
+	r.isRejection = w.isolation.IsRejection
 	r.enabled = true
-	r.awaitsBatch = len(s.rows) > 0
+	r.awaitsBatch = len(w.isolation.rows) > 0
 }
 
 // NeedsResend reports whether the window has a failure that Resend can handle.
@@ -90,7 +89,7 @@ func (w *Window) canResend() bool { return w.resend.enabled && !w.resend.otherEr
 // error the window is Broken.
 func (w *Window) Resend() error {
 	rejection := w.failure.Load()
-	w.Shared.Isolation.copyRows = copiedRows
+	w.isolation.copyRows = copiedRows
 
 	err := w.bisectCopies()
 	if err != nil {
@@ -107,12 +106,12 @@ func (w *Window) bisectCopies() error {
 	w.dropCompleted()
 
 	suspects := len(w.resend.copies)
-	if w.Shared.Isolation.cut { // halving the rest of that batch again could take longer than bisectionLimit
+	if w.isolation.cut { // halving the rest of that batch again could take longer than bisectionLimit
 		suspects = 0
 	}
 
 	err := bisect(slices.Clone(w.resend.copies), suspects, w.sendGroup, w.rejectCopy, w.completed)
-	w.Shared.Isolation.cut = w.resend.cut
+	w.isolation.cut = w.resend.cut
 	return err
 }
 
@@ -120,7 +119,7 @@ func (w *Window) bisectCopies() error {
 // once if the window keeps no copies.
 func (w *Window) ResendRejected() error {
 	for w.Flush(false); w.resend.enabled && !w.Drained(); {
-		if err := w.Wait(w.Drained, nil); err != nil {
+		if err := w.wait(w.Drained, nil); err != nil {
 			return err
 		}
 	}
@@ -154,7 +153,7 @@ func (w *Window) sendCopy(c *rowCopy) error {
 		return err
 	}
 
-	blocked := func() bool { return w.Shared.DeadLetters.AddIfBlocked(&c.event, c.row, c.event.Position) }
+	blocked := func() bool { return w.deps.DeadLetters.AddIfBlocked(&c.event, c.row, c.event.Position) }
 	if w.deadLetterCopy(c, blocked) {
 		return nil
 	}
@@ -174,10 +173,10 @@ func (w *Window) sendCopy(c *rowCopy) error {
 // failure and counts the failed rows as unsent.
 func (w *Window) awaitGroup() (rejection, err error) {
 	for w.Flush(false); !w.Drained(); {
-		if w.Failed() && w.Shared.Publisher.Waiting() != nil { // an unavailable topic would block all others
+		if w.Failed() && w.deps.Publisher.Waiting() != nil { // an unavailable topic would block all others
 			return nil, w.Failure()
 		}
-		if err := w.Wait(w.Drained, nil); err != nil {
+		if err := w.wait(w.Drained, nil); err != nil {
 			return nil, err
 		}
 	}
@@ -199,7 +198,7 @@ func (w *Window) awaitGroup() (rejection, err error) {
 // row as the cause, and the next session dead-letters the row or halts.
 func (w *Window) rejectCopy(c *rowCopy, rejection error) error {
 	w.resend.awaitsBatch = false
-	if w.deadLetterCopy(c, func() bool { return w.Shared.DeadLetters.Reject(&c.event, c.row, c.event.Position, rejection) == nil }) {
+	if w.deadLetterCopy(c, func() bool { return w.deps.DeadLetters.Reject(&c.event, c.row, c.event.Position, rejection) == nil }) {
 		return nil
 	}
 	if w.withdrawCopy(c, rejection) {
@@ -224,7 +223,7 @@ func (w *Window) rejectCopy(c *rowCopy, rejection error) error {
 // are unsent. It returns false if the relay must halt at the row.
 func (w *Window) withdrawCopy(c *rowCopy, rejection error) bool {
 	withdraw := w.resend.options.Withdraw
-	if on, _ := w.Shared.DeadLetters.Buffer.Enabled(); !on || withdraw == nil || !c.row.IsComplete() {
+	if on, _ := w.deps.DeadLetters.Buffer.Enabled(); !on || withdraw == nil || !c.row.IsComplete() {
 		return false
 	}
 
@@ -255,7 +254,7 @@ func (w *Window) deadLetterCopy(c *rowCopy, add func() bool) bool {
 		return false
 	}
 
-	buffer := w.Shared.DeadLetters.Buffer
+	buffer := w.deps.DeadLetters.Buffer
 	buffer.SetRowEncoder(func() []byte { return c.record })
 	defer buffer.SetRowEncoder(w.resend.options.EncodeRow)
 

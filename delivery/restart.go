@@ -55,7 +55,7 @@ var (
 	// ErrDeadLettersDeleted is the result of a DeletionCheck.
 	ErrDeadLettersDeleted = routine(ReasonBlockedKeys, "restarting the session because dead letters may have been deleted")
 
-	// errTableChanged ends a session whose queries are outdated, as they are once the relay has created the publication.
+	// ErrTableChanged ends a session whose queries are outdated, as they are once the relay has created the publication.
 	ErrTableChanged = routine(ReasonSchemaChanged, "restarting the session because the table or its publication has changed")
 
 	// ErrStateUnlocked ends a session that began while walrelay_state was locked, and could

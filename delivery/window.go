@@ -7,7 +7,6 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
-	"walrelay/postgres/settle"
 )
 
 // Window holds the rows in flight of one streaming session or one polled batch.
@@ -17,14 +16,12 @@ import (
 // the session's.
 type Window struct {
 	Tracker *checkpoint.Tracker
-	Shared  *Shared
 
-	Acker Acker // must forward outcomes to Complete
-
-	// Wait blocks until cond is true or the channel also is ready, and may return early. The
-	// channel is nil when waiting for acknowledgements. After an error, neither the current row nor
-	// any later one is produced.
-	Wait func(cond func() bool, also <-chan struct{}) error
+	deps      *Deps
+	isolation *Isolation
+	session   Session
+	acker     Acker
+	wait      WaitFunc
 
 	failure    atomic.Pointer[error] // the first produce error
 	failedRows atomic.Int64          // failed records, which stay in flight in Tracker
@@ -40,18 +37,19 @@ type Window struct {
 	resend resender
 }
 
-// KeepOrder makes the row that is added next settle after the earlier rows of the event's key. It also notes the row's day.
-func (w *Window) KeepOrder(ev *outbox.Event) {
-	w.Tracker.OrderBy(w.Shared.OrderKey(ev))
-	w.Tracker.CreatedAt(ev.CreatedAt)
+// A WaitFunc blocks until cond is true or the channel also is ready, and may return early. The channel is nil
+// when waiting for acknowledgements. After an error, neither the current row nor any later one is produced.
+type WaitFunc func(cond func() bool, also <-chan struct{}) error
+
+// NewWindow returns an empty window. The acker must forward outcomes to Complete.
+func NewWindow(deps *Deps, isolation *Isolation, session Session, tracker *checkpoint.Tracker, acker Acker, wait WaitFunc) *Window {
+	return &Window{Tracker: tracker, deps: deps, isolation: isolation, session: session, acker: acker, wait: wait}
 }
 
-// OrderKey returns the key within which the event's row must be settled in order, or nil.
-func (s *Shared) OrderKey(ev *outbox.Event) []byte {
-	if !s.Guarantee.SettlesInOrder() {
-		return nil
-	}
-	return s.DeadLetters.router.Key(ev)
+// KeepOrder makes the row that is added next settle after the earlier rows of the event's key. It also notes the row's day.
+func (w *Window) KeepOrder(ev *outbox.Event) {
+	w.Tracker.OrderBy(w.deps.OrderKey(ev))
+	w.Tracker.CreatedAt(ev.CreatedAt)
 }
 
 // CheckPublishable returns an error if the row is already known to be unpublishable. fault is the
@@ -60,18 +58,18 @@ func (w *Window) CheckPublishable(ev *outbox.Event, row checkpoint.Row, fault er
 	switch {
 	case fault != nil:
 		return fault
-	case ev.Size > w.Shared.RowLimit:
-		return &TooLargeError{bytes: ev.Size, Limit: w.Shared.RowLimit}
+	case ev.Size > w.deps.RowLimit:
+		return &TooLargeError{bytes: ev.Size, Limit: w.deps.RowLimit}
 	}
-	return w.Shared.DeadLetters.Buffer.Rejection(row)
+	return w.deps.DeadLetters.Buffer.Rejection(row)
 }
 
 // Produce sends the row to Kafka. rejection is set if the row is unpublishable. err ends the
 // session, and the next session reads the row again.
 func (w *Window) Produce(ev *outbox.Event, row checkpoint.Row, token uint64) (rejection, err error) {
 	w.unsent++
-	if ev.PartitionKey != nil && w.Shared.shardedByAggregateID() && !bytes.Equal(ev.PartitionKey, ev.AggregateID) {
-		return nil, w.Shared.Outbox.UnshardedKeyError(row.ID())
+	if ev.PartitionKey != nil && w.session.ShardedByAggregateID && !bytes.Equal(ev.PartitionKey, ev.AggregateID) {
+		return nil, w.deps.Outbox.UnshardedKeyError(row.ID())
 	}
 
 	if err := w.isolate(row); err != nil {
@@ -86,7 +84,7 @@ func (w *Window) Produce(ev *outbox.Event, row checkpoint.Row, token uint64) (re
 	if rejection != nil {
 		w.unsent--
 	} else if err == nil {
-		w.Shared.Metrics.Received.Inc()
+		w.deps.Metrics.Received.Inc()
 	}
 
 	return rejection, err
@@ -102,7 +100,7 @@ func (w *Window) publish(ev *outbox.Event, row checkpoint.Row, token uint64) (re
 			return nil, w.Failure()
 		}
 
-		err := w.Shared.Publisher.Publish(ev, token, w.Acker)
+		err := w.deps.Publisher.Publish(ev, token, w.acker)
 		if err == nil {
 			break
 		}
@@ -112,7 +110,7 @@ func (w *Window) publish(ev *outbox.Event, row checkpoint.Row, token uint64) (re
 			return err, nil
 		}
 
-		if err := w.Wait(w.Failed, w.Shared.Publisher.Wake()); err != nil {
+		if err := w.wait(w.Failed, w.deps.Publisher.Wake()); err != nil {
 			return nil, err
 		}
 	}
@@ -122,7 +120,7 @@ func (w *Window) publish(ev *outbox.Event, row checkpoint.Row, token uint64) (re
 	w.last = ev.Position
 	w.row = row
 	w.needsFlush = true
-	delete(w.Shared.Isolation.rows, row)
+	delete(w.isolation.rows, row)
 	return nil, nil
 }
 
@@ -134,7 +132,7 @@ func (w *Window) isolate(row checkpoint.Row) error {
 		return nil
 	}
 
-	_, isolated := w.Shared.Isolation.rows[row]
+	_, isolated := w.isolation.rows[row]
 	for w.endsGroup(isolated) {
 		if w.Drained() && !w.Failed() {
 			w.FinishIsolation()
@@ -144,7 +142,7 @@ func (w *Window) isolate(row checkpoint.Row) error {
 		}
 
 		w.Flush(false)
-		if err := w.Wait(w.Drained, nil); err != nil {
+		if err := w.wait(w.Drained, nil); err != nil {
 			return err
 		}
 	}
@@ -154,7 +152,7 @@ func (w *Window) isolate(row checkpoint.Row) error {
 
 // endsGroup reports whether the next row must not be in flight together with those before it.
 func (w *Window) endsGroup(isolated bool) bool {
-	groupIsFull := isolated && w.groupRows >= w.Shared.Isolation.groupSize
+	groupIsFull := isolated && w.groupRows >= w.isolation.groupSize
 	return isolated != w.isolating || groupIsFull
 }
 
@@ -162,18 +160,18 @@ func (w *Window) endsGroup(isolated bool) bool {
 // from a rejected batch.
 func (w *Window) FinishIsolation() {
 	allResent := w.resend.awaitsBatch && w.unsent == 0
-	if (w.isolating || allResent) && len(w.Shared.Isolation.rows) == 0 && w.Drained() && !w.Failed() {
+	if (w.isolating || allResent) && len(w.isolation.rows) == 0 && w.Drained() && !w.Failed() {
 		w.isolating = false
 		w.resend.awaitsBatch = false
 		w.groupRows = 0
-		w.Shared.Log.Info("every event of the rejected batch is published")
+		w.deps.Log.Info("every event of the rejected batch is published")
 	}
 }
 
 // DeadLetter buffers the row for the dead-letter table. It returns a *PoisonError if the relay must
 // halt instead.
 func (w *Window) DeadLetter(ev *outbox.Event, row checkpoint.Row, token uint64, at outbox.Position, why error) error {
-	if halt := w.Shared.DeadLetters.Reject(ev, row, at, why); halt != nil {
+	if halt := w.deps.DeadLetters.Reject(ev, row, at, why); halt != nil {
 		w.unsent++
 		return halt
 	}
@@ -186,7 +184,7 @@ func (w *Window) DeadLetter(ev *outbox.Event, row checkpoint.Row, token uint64, 
 func (w *Window) Flush(backlog bool) {
 	if w.needsFlush && (!backlog || w.isolating) {
 		w.needsFlush = false
-		w.Shared.Publisher.Flush()
+		w.deps.Publisher.Flush()
 	}
 }
 
@@ -231,7 +229,7 @@ func (w *Window) HoldsSent() bool {
 
 // DiscardQueued withdraws the rows of unavailable topics and returns their number.
 func (w *Window) DiscardQueued() int {
-	n := w.Shared.Publisher.DiscardQueued()
+	n := w.deps.Publisher.DiscardQueued()
 	w.unsent += n
 	return n
 }
@@ -247,44 +245,7 @@ func (w *Window) Failure() error {
 		return nil
 	}
 
-	w.Shared.Isolation.failed = w
+	w.isolation.failed = w
 	sentAlone := w.isolating && w.groupRows == 1
 	return &PublishError{Last: w.last, Row: w.row, Alone: w.resend.found || sentAlone, Err: *f}
-}
-
-// HandleOutcome reports whether a row is settled; if not, the caller retries it. existed means that
-// the row existed while this relay was the leader. If such a row is gone, the application deleted
-// it, not another relay.
-func (s *Shared) HandleOutcome(p checkpoint.Pending, outcome settle.Outcome, existed bool) (bool, error) {
-	s.Anomalies.Locks.observe(p.Row, outcome)
-	switch outcome {
-	case settle.Locked, settle.Invisible:
-		return false, nil
-	case settle.RowGone:
-		if p.XID != 0 {
-			return false, s.DeadLetters.rowGoneError(p.Row)
-		}
-		s.removed(p.Row) // a polled row that is deleted counts as discarded
-	case settle.Removed:
-		if existed {
-			s.removed(p.Row)
-		}
-	}
-	return true, nil
-}
-
-// removed counts a row that the application has deleted.
-func (s *Shared) removed(row checkpoint.Row) {
-	s.Metrics.removed.Inc()
-	s.WarnOfRemoved(row)
-}
-
-// WarnOfRemoved logs, once per process, that a pending row was deleted.
-func (s *Shared) WarnOfRemoved(row checkpoint.Row) {
-	if s.Anomalies.warnedRemoved.CompareAndSwap(false, true) {
-		s.Log.Warn("the application removes rows itself, or an operator has deleted one: such rows are published from the WAL, but polling never sees "+
-			"them and they cannot be recovered if the slot is lost. With RELAY_MODE=auto, the disk guard and the fallback to polling are off for "+
-			"seven days after each deletion",
-			"row", row.ID(), "event_id", row.Event())
-	}
 }

@@ -94,14 +94,15 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 			b := &broker{poison: 3}
 			reg := prometheus.NewRegistry()
 			log := slog.New(slog.DiscardHandler)
-			shared := &Shared{Publisher: b, Isolation: NewIsolation(test.guarantee), Metrics: NewMetrics(reg, func() View { return View{} }), RowLimit: 100, Log: log,
-				DeadLetters: NewDeadLetters(reg, log, nil, oneTopic{})}
+			isolation := NewIsolation(test.guarantee)
+			deps := &Deps{Publisher: b, Metrics: NewMetrics(reg, func() View { return View{} }), RowLimit: 100, Log: log,
+				DeadLetters: NewDeadLetters(DeadLetterOptions{Router: oneTopic{}, Registry: reg, Log: log})}
 
 			over := errors.New("a row was rejected")
 			for range test.want {
-				w := &Window{Shared: shared, Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})}
-				w.Acker = acker{w}
-				w.Wait = func(func() bool, <-chan struct{}) error {
+				w := NewWindow(deps, isolation, Session{}, checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true}), nil, nil)
+				w.acker = acker{w}
+				w.wait = func(func() bool, <-chan struct{}) error {
 					if w.Failed() {
 						return over
 					}
@@ -131,7 +132,7 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 					}
 					break
 				}
-				shared.Isolation.Start()
+				isolation.Start()
 			}
 
 			if !slices.EqualFunc(b.batches, test.want, slices.Equal) {
@@ -143,7 +144,7 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 
 // A duplicate acknowledgement fails the window.
 func TestDuplicateAcknowledgement(t *testing.T) {
-	w := &Window{Shared: new(Shared), Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8})}
+	w := &Window{Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8})}
 	if err := w.Tracker.Open(0, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +168,7 @@ func TestFailureIsVisibleOnceDrained(t *testing.T) {
 	for range 30 {
 		windows := make([]*Window, 5000)
 		for i := range windows {
-			w := &Window{Shared: new(Shared), Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 1})}
+			w := &Window{Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 1})}
 			if err := w.Tracker.Open(0, 0); err != nil {
 				t.Fatal(err)
 			}

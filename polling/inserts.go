@@ -60,7 +60,7 @@ func (s *session) awaitInserts(stopCtx, abortCtx context.Context, due, idle bool
 		d = min(max(time.Since(s.lockedSince), minLockedDelay), maxLockedDelay) // an exponential backoff
 	case len(s.publisher.Unsettled) > 0:
 		d = min(d, s.publisher.RetryIn())
-	case idle && s.shared.DeadLetters.Diversion.BackgroundRetry == nil:
+	case idle && s.deps.DeadLetters.Diversion.BackgroundRetry == nil:
 		again, err := s.resolveInserts(abortCtx)
 		if postgres.IsLockTimeout(err) {
 			again = true // the next poll handles the lock

@@ -107,15 +107,10 @@ func (s *session) awaitProbe(ctx context.Context) (err error) {
 	return err
 }
 
-// Temporary declares that the session only publishes a backlog before streaming starts, so that
-// advice about NOTIFY does not apply.
-func (o *Opening) Temporary() { o.session.temporary = true }
-
 // disableNotify falls back to polling at the interval. It logs the reason once per process.
 func (s *session) disableNotify(reason string) error {
 	s.notListening = true
-	if reason != "" && !s.temporary && !s.source.hosting.UsesSlot && !s.source.loggedNoNotify {
-		s.source.loggedNoNotify = true
+	if reason != "" && !s.precedesStream && !s.source.hosting.UsesSlot && s.source.logged.First("no notify") {
 		s.log.Info(reason, "interval", s.source.cfg.Interval)
 	}
 	return nil

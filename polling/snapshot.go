@@ -13,38 +13,36 @@ import (
 	"walrelay/delivery/batch"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/state"
-	"walrelay/postgres/table"
 )
 
 // Snapshot publishes the remaining rows of an initial snapshot without changing the outbox. next
-// returns the first unfinished chunk, or nil. See Copy for the other parameters.
-func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, info table.Info,
-	next func(context.Context) (*state.SnapshotChunk, error), lock func(context.Context) error) error {
+// returns the first unfinished chunk, or nil. It stops like Copy.
+func (s *Source) Snapshot(stopCtx, abortCtx context.Context, from batch.Lender, next func(context.Context) (*state.SnapshotChunk, error)) error {
 	chunk, err := next(stopCtx)
 	if chunk == nil {
 		return err
 	}
 
-	if err := s.markingOutbox().CheckSnapshot(stopCtx, conn, info); err != nil {
+	if err := s.outbox.CheckSnapshot(stopCtx, from.Conn, from.Info); err != nil {
 		return err
 	}
 
-	locked, err := s.Borrow(stopCtx, conn, lock)
+	locked, err := s.batches.Borrow(stopCtx, from)
 	if err != nil {
 		return fmt.Errorf("initial snapshot: %w", err)
 	}
 
-	settler := &snapshotSettler{settle.NewSettler(conn, s.configuredOutbox().SettleTarget(info), s.Shared.DeadLetters.Buffer), conn, chunk}
-	q, rows := s.rowsByID(info)
-	p, err := batch.NewPublisher(stopCtx, locked, q, settler, rows, &s.record)
+	settler := &snapshotSettler{settle.NewSettler(from.Conn, s.deps.Outbox.SettleTarget(from.Info), s.deps.DeadLetters.Buffer), from.Conn, chunk}
+	q, rows := s.rowsByID(from.Info)
+	p, err := batch.NewPublisher(stopCtx, locked, q, settler, rows)
 	if err != nil {
 		return err
 	}
-	defer s.finish(p, info)
+	defer s.finish(p, from.Info)
 
-	s.Shared.Log.Info("publishing the initial snapshot", "table", s.outbox.Table.String())
+	s.deps.Log.Info("publishing the initial snapshot", "table", s.outbox.Table.String())
 	began := time.Now()
-	before := s.Shared.Settled.Rows
+	before := s.memory.Settled.Rows
 
 	for settler.chunk != nil {
 		if err := s.snapshotBatch(stopCtx, abortCtx, p, settler.chunk); err != nil {
@@ -56,23 +54,23 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 		}
 	}
 
-	s.Shared.Log.Info("initial snapshot published", "rows", s.Shared.Settled.Rows-before, "took", time.Since(began).Round(time.Millisecond))
+	s.deps.Log.Info("initial snapshot published", "rows", s.memory.Settled.Rows-before, "took", time.Since(began).Round(time.Millisecond))
 	return nil
 }
 
 // snapshotBatch publishes the next batch of a chunk.
 func (s *Source) snapshotBatch(stopCtx, abortCtx context.Context, p *batch.Publisher, chunk *state.SnapshotChunk) error {
-	b, err := s.PublishNext(stopCtx, abortCtx, p, []byte(chunk.IDs))
+	b, err := p.PublishNext(stopCtx, abortCtx, []byte(chunk.IDs))
 	if err != nil {
 		return err
 	}
 	if b == nil {
-		s.Shared.Log.Warn("skipping rows of the initial snapshot that were deleted or are no longer pending", "row_ids", fmt.Sprintf("%.200s", chunk.IDs))
+		s.deps.Log.Warn("skipping rows of the initial snapshot that were deleted or are no longer pending", "row_ids", fmt.Sprintf("%.200s", chunk.IDs))
 		return chunk.Clear(abortCtx, p.Conn.Conn)
 	}
 
 	err = p.AwaitSettled(abortCtx)
-	if err == nil && s.Shared.DeadLetters.Buffer.Stale() {
+	if err == nil && s.deps.DeadLetters.Buffer.Stale() {
 		return delivery.ErrBlockedKeysStale
 	}
 

@@ -25,25 +25,19 @@ type uniqueGuard struct {
 
 // newSettler returns the settler of outbox rows, and the check that must precede each batch, or nil.
 func (s *Source) newSettler(conn *pgx.Conn, info table.Info) (batch.Settler, func(context.Context, *batch.Batch) error) {
-	target := s.markingOutbox().SettleTarget(info)
+	target := s.outbox.SettleTarget(info)
 	target.RequireUnique = !info.HasUniqueKeys()
-	settler := settle.NewSettler(conn, target, s.Shared.DeadLetters.Buffer)
+	settler := settle.NewSettler(conn, target, s.deps.DeadLetters.Buffer)
 	if !target.RequireUnique {
 		return settler, nil
 	}
 
-	g := uniqueGuard{settler, s.markingOutbox(), conn, info}
+	g := uniqueGuard{settler, s.outbox, conn, info}
 	return g, g.check
 }
 
 func (g uniqueGuard) check(ctx context.Context, b *batch.Batch) error {
-	rows := make([]checkpoint.Pending, 0, b.Len())
-	for i := range b.Len() {
-		if ev := b.Peek(i); ev != nil { // Publish reports errors
-			rows = append(rows, checkpoint.Pending{Row: checkpoint.RowOf(ev)})
-		}
-	}
-	return g.outbox.CheckRowsUnique(ctx, g.conn, g.info, rows)
+	return g.outbox.CheckRowsUnique(ctx, g.conn, g.info, b.PeekRows(checkpoint.RowOf))
 }
 
 func (g uniqueGuard) Settle(ctx context.Context, rows []checkpoint.Pending, outcomes []settle.Outcome) ([]settle.Outcome, error) {

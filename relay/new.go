@@ -15,6 +15,7 @@ import (
 	"walrelay/polling"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
+	"walrelay/postgres/leader"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/setup"
 	"walrelay/postgres/slot"
@@ -55,6 +56,10 @@ func New(o Options) (*Relay, error) {
 	o.Kafka.BufferBytes = o.windowBytes()
 	o.Kafka.ShortenTopicWaits = o.Relay.UsesDeadLetters() && o.Relay.PoisonScope == KeyScope
 
+	if o.Internal.NoOwnTables {
+		o = o.withoutOwnTables()
+	}
+
 	settings, err := o.setup()
 	if err != nil {
 		return nil, err
@@ -65,7 +70,6 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 
-	outbox.Temporary = o.Internal.Temporary
 	outbox.MinRangeRows = o.Internal.MinRangeRows
 	o.followPrimary(outbox)
 	outbox.Database.AfterConnect = r.auth.connected
@@ -76,12 +80,11 @@ func New(o Options) (*Relay, error) {
 	}
 
 	r.source = r.newSources(o, outbox, routes)
-	r.source.deadLetters.Discarded = r.metrics.discarded
 	r.partitions = newPartitionMonitor(o, r.source)
 
 	target := o.monitorTarget(&r.source.outbox, r.source.slots)
 	target.Pool = r.host.queries
-	target.Shared = r.source.shared
+	target.Ignored = r.source.memory.Ignored
 	if t := o.Internal.Pooled; t != nil {
 		target.Pooled = t.Pool().Len
 	}
@@ -93,7 +96,7 @@ func New(o Options) (*Relay, error) {
 
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,
 		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, IsStandby: r.source.IsStandby, Registry: o.Registry, Log: o.Log}
-	tasks.UnstoredIgnored = r.source.shared.UnstoredIgnored
+	tasks.UnstoredIgnored = r.source.memory.Ignored.Unstored
 	tasks.Streamed = r.source.streamed
 	tasks.CopyPool = o.Internal.Queries
 	tasks.RetentionPool = o.Internal.Retention
@@ -102,9 +105,6 @@ func New(o Options) (*Relay, error) {
 		tasks.Pooled = &maintenance.Pooled{Copying: t.Pool().Copying, HasNewDeadLetters: r.source.watchDeadLetters()}
 	}
 
-	if o.Internal.Temporary {
-		tasks.DeadLetterTopic = "" // a temporary table has no dead letters
-	}
 	if !outbox.Shard.First() {
 		tasks.DeadLetterTopic = ""
 		tasks.IsLeader = func() bool { return false }
@@ -150,21 +150,20 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 	}
 
 	var buffer *settle.DeadLetterBuffer // nil: the relay halts at a poison row
-	if o.Relay.UsesDeadLetters() && !o.Internal.Temporary {
+	if o.Relay.UsesDeadLetters() {
 		buffer = settle.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
 	}
 
-	src.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, routes)
-	src.deadLetters.KeyLimit = deadletter.KeyLimitFor(o.Relay.MemoryLimit)
-	src.deadLetters.Memory, _ = o.Kafka.TopicCounter.(delivery.MemoryCounter) // the program's memory limiter is both
-	src.deadLetters.Program = outbox.Program
+	limiter, _ := o.Kafka.TopicCounter.(delivery.MemoryCounter) // the program's memory limiter is both
+	src.deadLetters = delivery.NewDeadLetters(delivery.DeadLetterOptions{
+		Buffer: buffer, Router: routes, Program: outbox.Program, MemoryLimit: o.Relay.MemoryLimit, Memory: limiter,
+		Discarded: r.metrics.discarded, Registry: o.Registry, Log: o.Log,
+	})
 
 	src.guarantee = delivery.AtLeastOnce{}
 	if o.Relay.Delivery == ExactlyOnce {
 		src.guarantee = delivery.ExactlyOnce{Kafka: pub}
 	}
-
-	src.isolation = delivery.NewIsolation(src.guarantee)
 
 	if o.Internal.Verified {
 		src.fitness.problem.Store(nil)
@@ -175,18 +174,26 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 		Streams: src.mode != Polling, ExactlyOnce: src.guarantee.Transactional(), Discovered: o.Internal.TableRemoved != nil,
 		Partitioner: o.partitioner(routes), Memory: cmp.Or(o.Internal.Memory, new(admission.Memory)),
 	}, o.Registry)
+
+	src.steps = src
 	var tables delivery.Tables = src.tables
-	if o.Internal.Temporary {
+	var unused delivery.UnusedDeadLetters = deadletter.For(outbox)
+	if o.Internal.NoOwnTables {
+		src.steps = noTableSteps{}
 		tables = delivery.NoTables{}
-	}
-	src.shared = &delivery.Shared{
-		Outbox: outbox, Publisher: pub, Guarantee: src.guarantee, Tables: tables,
-		DeadLetters: src.deadLetters, Isolation: src.isolation,
-		Metrics: delivery.NewMetrics(o.Registry, src.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log,
+		unused = delivery.NoTables{}
 	}
 
+	src.deps = &delivery.Deps{
+		Outbox: outbox, Publisher: pub, Guarantee: src.guarantee, Lease: new(leader.Lease), Tables: tables, DeadLetters: src.deadLetters, UnusedDeadLetters: unused,
+		Metrics: delivery.NewMetrics(o.Registry, src.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log,
+	}
+	src.memory = delivery.NewMemory(src.deps)
+
 	o.Polling.BatchBytes = o.batchBytes()
-	poll := polling.Options{Config: o.Polling, Shared: src.shared, Registry: o.Registry, Host: h.Host, Hosting: h.polling, OnTakeoverRequest: r.onRequest}
+	poll := polling.Options{
+		Config: o.Polling, Deps: src.deps, Memory: src.memory, Registry: o.Registry, Host: h.Host, Hosting: h.polling, OnTakeoverRequest: r.onRequest,
+	}
 	if src.mode != Polling {
 		src.enableStreaming(o, r.onRequest)
 		poll.Polled = src.lifecycle
@@ -199,12 +206,13 @@ func (r *Relay) newSources(o Options, outbox *table.Outbox, routes *router.Route
 // enableStreaming creates the controller of the slot and the source that streams from it.
 func (s *sources) enableStreaming(o Options, onTakeoverRequest func() bool) {
 	s.lifecycle = slotlifecycle.New(slotlifecycle.Options{
-		Shared: s.shared, Names: s.slots.Names, ExistingRows: s.tables, TableRemoved: o.Internal.TableRemoved, Registry: o.Registry,
+		Deps: s.deps, Leadership: s.memory.Leadership, Latest: &s.memory.Latest,
+		Names: s.slots.Names, ExistingRows: s.tables, TableRemoved: o.Internal.TableRemoved, Registry: o.Registry,
 		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: s.mode == Auto,
 	})
 	s.pub.ReportPolledTo(s.lifecycle.Polled())
 	s.wal = replication.New(replication.Options{
-		Config: o.Replication, Shared: s.shared, Lifecycle: s.lifecycle, Registry: o.Registry,
+		Config: o.Replication, Deps: s.deps, Memory: s.memory, Lifecycle: s.lifecycle, Registry: o.Registry,
 		Sweep: o.Relay.SweepInterval, MaxUnsettled: o.unsettledRows(), SettleTimeout: o.Relay.ShutdownTimeout / 2, SettleRows: o.Internal.SettleRows,
 		HeldBytes: o.heldBytes(), OnTakeoverRequest: onTakeoverRequest, BeforeStop: s.renewTrialBeforeStop, ReadsCommitted: s.mode == Auto,
 	})

@@ -47,7 +47,7 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 		}
 
 		if p.Since.IsZero() {
-			s.shared.WaitContact.Clear()
+			s.memory.WaitContact.Clear()
 			s.unpausedAt.Store(new(time.Now()))
 			if !loggedAt.IsZero() { // the pause is gone: check that walrelay_state was not dropped
 				if err := s.tables.CheckWhilePaused(ctx, conn); err != nil {
@@ -63,7 +63,7 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 			return nil
 		}
 
-		s.shared.WaitContact.Record()
+		s.memory.WaitContact.Record()
 		s.paused.Store(new(p.Since))
 		if time.Since(loggedAt) > pauseLogInterval {
 			s.log.Warn("paused: nothing is published until you run "+s.outbox.Command("resume"), "since", p.Since.UTC().Format(time.RFC3339))

@@ -130,13 +130,13 @@ func (s *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (
 	}
 
 	admission.WarnOfUnknownColumns(&s.outbox, info, s.log)
-	if err := s.checkGate(ctx, conn, info); err != nil {
+	if err := s.steps.checkGate(ctx, conn, info); err != nil {
 		return info, err
 	}
 	if err := s.verifyState(ctx, conn); err != nil {
 		return info, err
 	}
-	if err := s.verifySettings(ctx, conn, info); err != nil {
+	if err := s.steps.verifySettings(ctx, conn, info); err != nil {
 		return info, err
 	}
 	if err := s.VerifyDeadLetters(ctx, conn, info); err != nil {
@@ -169,10 +169,6 @@ func (s *sources) verifyState(ctx context.Context, conn *pgx.Conn) error {
 
 // verifySettings checks that the relay's settings allow it to succeed the present leader.
 func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	if s.shared.Outbox.Temporary {
-		return nil
-	}
-
 	if err := admission.CheckPrefix(ctx, conn, &s.outbox, info); err != nil {
 		return err
 	}
@@ -211,14 +207,9 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 
 // VerifyDeadLetters checks that no dead letters wait in a table that this relay would not use.
 func (s *sources) VerifyDeadLetters(ctx context.Context, conn *pgx.Conn, info table.Info) (err error) {
-	if s.shared.Outbox.Temporary {
-		return nil
-	}
-
-	store := deadletter.For(&s.outbox)
 	why := ""
 	if s.deadLetters.Buffer != nil {
-		_, why, err = store.ReadSchema(ctx, conn, info)
+		_, why, err = deadletter.For(&s.outbox).ReadSchema(ctx, conn, info)
 		if err != nil {
 			return err
 		}
@@ -227,7 +218,7 @@ func (s *sources) VerifyDeadLetters(ctx context.Context, conn *pgx.Conn, info ta
 		}
 	}
 
-	_, err = store.CheckUnused(ctx, conn, why)
+	_, err = s.deps.UnusedDeadLetters.CheckUnused(ctx, conn, why)
 	return err
 }
 

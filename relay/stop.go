@@ -48,7 +48,7 @@ func (r *Relay) stop(s lastSession) error {
 // warnOfLockedRow explains the duplicates that a lock causes. A stream usually leaves a locked row to the next relay without
 // any, but its stored progress cannot pass a dead letter that waits for that row.
 func (r *Relay) warnOfLockedRow(s lastSession) {
-	locked := r.source.shared.Anomalies.Locks.Current()
+	locked := r.source.memory.Outcomes.Locks.Current()
 	if locked == nil || r.source.guarantee.Transactional() {
 		return
 	}

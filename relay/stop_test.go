@@ -31,7 +31,7 @@ func TestStop(t *testing.T) {
 		"aborted after a session's wait": {lastSession{errors.Join(io.EOF, unconfirmed(context.Canceled)), false, true}, true, ""},
 	} {
 		var log strings.Builder
-		r := &Relay{log: slog.New(slog.NewTextHandler(&log, nil)), source: &sources{shared: new(delivery.Shared)}}
+		r := &Relay{log: slog.New(slog.NewTextHandler(&log, nil)), source: &sources{memory: &delivery.Memory{Outcomes: new(delivery.Outcomes)}}}
 		if err := r.stop(c.session); (err != nil) != c.fails {
 			t.Errorf("%s: the result is %v", name, err)
 		}

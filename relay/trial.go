@@ -17,7 +17,7 @@ const (
 
 // renewTrial ends the state.Trial once the relay has published, and until then renews it if that is due.
 func (s *sources) renewTrial(ctx context.Context) {
-	published := counterValue(s.shared.Metrics.Settled) > 0 || s.outbox.AfterPublish == checkpoint.Keep // keep settles nothing
+	published := counterValue(s.deps.Metrics.Settled) > 0 || s.outbox.AfterPublish == checkpoint.Keep // keep settles nothing
 	due := published || time.Since(time.Unix(s.resume.trialRenewed.Load(), 0)) > trialInterval
 	if !due || !s.tables.InTrial.Load() {
 		return

@@ -126,7 +126,7 @@ func (s *sources) watchUnseen(ctx context.Context) error {
 
 // checkUnseen takes one sample, and returns the time until the next.
 func (s *sources) checkUnseen(ctx context.Context, conn *pgx.Conn, info table.Info, balance *insertBalance) (time.Duration, error) {
-	settled := func() int64 { return int64(counterValue(s.shared.Metrics.Settled)) }
+	settled := func() int64 { return int64(counterValue(s.deps.Metrics.Settled)) }
 	writes, err := s.outbox.ReadWrites(ctx, conn, info)
 	relayDeletes := s.outbox.AfterPublish == checkpoint.Delete
 	if err != nil || !balance.add(time.Now(), writes, settled(), relayDeletes) {

@@ -31,7 +31,7 @@ type retrySchedule struct {
 // scheduleBackgroundRetry starts the session's background retry, if any. The first step is delayed, so
 // that the rows which committed during the restart go first.
 func (s *session) scheduleBackgroundRetry(stopCtx, abortCtx context.Context) (stop func()) {
-	r := s.shared.DeadLetters.Diversion.BackgroundRetry
+	r := s.deps.DeadLetters.Diversion.BackgroundRetry
 	if r == nil {
 		return func() {}
 	}
@@ -54,7 +54,7 @@ func (s *session) scheduleBackgroundRetry(stopCtx, abortCtx context.Context) (st
 // stepBackgroundRetry waits for the stream's records in flight, and then publishes a batch of dead letters.
 func (s *session) stepBackgroundRetry() error {
 	drained := s.window.Drained()
-	if !drained && s.shared.Publisher.Waiting() == nil {
+	if !drained && s.deps.Publisher.Waiting() == nil {
 		s.window.Flush(false)
 		return s.waitConnected(s.window.Drained, nil)
 	}
@@ -67,7 +67,7 @@ func (s *session) stepBackgroundRetry() error {
 	}
 
 	host := delivery.RetryHost{Connect: s.connectSameServer, VerifyLock: s.verifyWalsender}
-	if record := s.shared.Guarantee.Record(&host.Record); record != nil {
+	if record := s.deps.Guarantee.Record(&host.Record); record != nil {
 		s.Save(0, record)
 	}
 

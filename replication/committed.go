@@ -104,7 +104,7 @@ func (s *session) useCommitted(r *streamedRow) error {
 		}
 	}
 
-	c := circumstances{backlog: backlog, habit: habit, typeComplete: kind.checked && !required, typeFilledIn: kind.filledIn, rowLimit: s.shared.RowLimit}
+	c := circumstances{backlog: backlog, habit: habit, typeComplete: kind.checked && !required, typeFilledIn: kind.filledIn, rowLimit: s.deps.RowLimit}
 	if further { // what one of these types has shown must not expose the others to later edits
 		c.habit = state.InsertsComplete
 		c.typeComplete = true
@@ -129,7 +129,7 @@ func (s *session) useCommitted(r *streamedRow) error {
 
 // isTombstone reports whether the payload is NULL. That of an event above the limit is only unread.
 func (s *session) isTombstone(ev *outbox.Event) bool {
-	return ev.Payload == nil && ev.Size <= s.shared.RowLimit
+	return ev.Payload == nil && ev.Size <= s.deps.RowLimit
 }
 
 // noteComparison records what the comparison of a streamed row shows about its type and the table.

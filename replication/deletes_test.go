@@ -22,10 +22,10 @@ import (
 func markingScope(deletes bool) (*scope, *checkpoint.Tracker) {
 	names := slot.NewNames("walrelay", "walrelay")
 	src := &Source{outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
-	shared := &delivery.Shared{Outbox: &src.outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
-	src.lifecycle = slotlifecycle.New(slotlifecycle.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
+	deps := &delivery.Deps{Outbox: &src.outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
+	src.lifecycle = slotlifecycle.New(slotlifecycle.Options{Deps: deps, Latest: new(delivery.LatestAdmission), Names: names, Registry: prometheus.NewRegistry()})
 	src.lifecycle.ObserveDeletes(deletes)
-	x := &scope{source: src, outbox: &src.outbox, shared: shared, admission: delivery.Admission{HasState: true}}
+	x := &scope{source: src, outbox: &src.outbox, deps: deps, admission: delivery.Session{Admission: delivery.Admission{HasState: true}}}
 	return x, checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})
 }
 
@@ -52,7 +52,7 @@ func TestEncodingRemedyFollowsTheSettings(t *testing.T) {
 	} {
 		scope, tracker := markingScope(true)
 		scope.outbox.AfterPublish = c.after
-		scope.admission = delivery.Admission{HasState: c.hasState, WhyNoState: "run walrelay migrate up"}
+		scope.admission.Admission = delivery.Admission{HasState: c.hasState, WhyNoState: "run walrelay migrate up"}
 		err := (&session{scope: scope, tracker: tracker, assembler: new(walsender.Assembler)}).streamError(&pgconn.PgError{Code: "22P05"})
 		if text := err.Error(); !strings.Contains(text, c.want) || strings.Contains(text, "replay") || strings.Contains(text, "slot advance") != c.hasState {
 			t.Errorf("%s: %v", name, err)

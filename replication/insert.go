@@ -104,7 +104,7 @@ func (s *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 			s.tracker.AddUnlisted(r.id)
 		}
 	case blockRow:
-		s.shared.DeadLetters.AddBlocked(r.event, r.id, r.at, known.blocked)
+		s.deps.DeadLetters.AddBlocked(r.event, r.id, r.at, known.blocked)
 		s.tracker.AddDeadLetter(r.id)
 	case publishRow:
 		return s.publish(&r)
@@ -117,7 +117,7 @@ func (s *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 // position on (see lastStream.resumed). A checkpoint record has no such bound.
 func (s *session) staysListed(r *streamedRow) bool {
 	_, listed := s.resume.find(r.id, s.txn.begin.XID)
-	byPosition := r.at.Before(s.resume.published) && !s.shared.Guarantee.Transactional()
+	byPosition := r.at.Before(s.resume.published) && !s.deps.Guarantee.Transactional()
 	return listed || byPosition
 }
 
@@ -125,7 +125,7 @@ func (s *session) staysListed(r *streamedRow) bool {
 func (s *session) warnOfZeroTime() {
 	if source := s.source; !source.warnedZero && s.decoder.HasZeroPublishedAt() && s.info.Model.SkipsZeroTime() {
 		source.warnedZero = true
-		source.outbox.WarnOfZeroTime(source.shared.Log, s.info)
+		source.outbox.WarnOfZeroTime(source.deps.Log, s.info)
 	}
 }
 
@@ -155,7 +155,7 @@ func (s *session) examine(r *streamedRow) (inputs, error) {
 		}
 	}
 
-	known.blocked = s.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
+	known.blocked = s.deps.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return known, nil
 }
 
@@ -187,7 +187,7 @@ func (s *session) identify(r *streamedRow) error {
 func (s *session) history(r *streamedRow) (f inputs, err error) {
 	begin := &s.txn.begin
 	table := s.decoder.RelationID()
-	f.published = s.resume.isPublished(r.id, begin.XID, r.at) || s.shared.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
+	f.published = s.resume.isPublished(r.id, begin.XID, r.at) || s.deps.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
 	f.discarded = s.source.next.discarded[r.id]
 	f.deletes = s.source.deletes()
 

@@ -14,23 +14,23 @@ func (src *Source) deletes() bool { return src.outbox.AfterPublish == checkpoint
 // tracker remembers as many published rows as it can hold, so that this process can skip them if
 // PostgreSQL restarts and sends them again.
 func (sc *scope) persistsProgress() bool {
-	return sc.admission.HasState || sc.shared.Guarantee.Transactional()
+	return sc.admission.HasState || sc.deps.Guarantee.Transactional()
 }
 
 // defersSettling reports whether settling may lag far behind publishing, with walrelay_state
 // recording the published position meanwhile. Exactly-once cannot defer: its checkpoint record
 // lists every unsettled row and is limited in size.
 func (sc *scope) defersSettling() bool {
-	return sc.admission.HasState && sc.source.settles() && !sc.shared.Guarantee.Transactional()
+	return sc.admission.HasState && sc.source.settles() && !sc.deps.Guarantee.Transactional()
 }
 
 // resumesAfterDeadLetter reports whether the last dead letter can show more progress than is stored.
 func (su *startup) resumesAfterDeadLetter() bool {
-	return !su.shared.Guarantee.Transactional() && (su.shared.DeadLetters.Buffer != nil || su.formerDeadLetters)
+	return !su.deps.Guarantee.Transactional() && (su.deps.DeadLetters.Buffer != nil || su.formerDeadLetters)
 }
 
 // listsSettledRows reports whether checkpoint records must list a settled row until PostgreSQL has
 // a position after it.
 func (sc *scope) listsSettledRows() bool {
-	return sc.shared.Guarantee.Transactional() && sc.admission.HasState
+	return sc.deps.Guarantee.Transactional() && sc.admission.HasState
 }

@@ -115,7 +115,7 @@ func (st *settling) advanceProgress(ctx context.Context, conn *pgx.Conn, settled
 	progress := state.Progress{
 		Settled:   settled,
 		Published: later(st.resume.published, published),
-		Process:   st.source.shared.Leadership.Process(),
+		Process:   st.memory.Leadership.Process(),
 	}
 	return st.source.stateTable.AdvanceProgress(ctx, conn, progress, st.source.lifecycle.StreamName(), durable)
 }

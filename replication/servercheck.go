@@ -14,7 +14,7 @@ import (
 // runPeriodic checks the server if that is due, and acts on the result of the reconciliation scan.
 // The check comes first, because a WAL gap may be why rows were missed.
 func (st *settling) runPeriodic(ctx context.Context) error {
-	if st.shared.DeadLetters.Diversion.Outdated() {
+	if st.deps.DeadLetters.Diversion.Outdated() {
 		st.requestRestart(delivery.ErrDiversionOutdated)
 	}
 
@@ -34,7 +34,7 @@ func (st *settling) runPeriodic(ctx context.Context) error {
 	if err := st.storeHabit(ctx, st.sql); err != nil {
 		return err
 	}
-	if err := st.deletions.Run(ctx, st.sql, st.outbox, st.shared.DeadLetters); err != nil {
+	if err := st.deletions.Run(ctx, st.sql, st.outbox, st.deps.DeadLetters); err != nil {
 		return err
 	}
 
@@ -96,8 +96,8 @@ func (st *settling) checkServer(ctx context.Context) error {
 	}
 
 	dropped := st.admission.DeadLetterOID != 0 && status.DeadLetterOID != st.admission.DeadLetterOID
-	if dropped || st.shared.DeadLetters.Rows() > 0 { // an idle relay runs no further statement
-		if err := st.shared.Tables.Check(ctx, st.sql); err != nil {
+	if dropped || st.deps.DeadLetters.Rows() > 0 { // an idle relay runs no further statement
+		if err := st.deps.Tables.Check(ctx, st.sql); err != nil {
 			return err
 		}
 	}

@@ -56,12 +56,13 @@ const (
 // scope is what all parts of a session know. startup fills it in, and it is read-only afterwards.
 type scope struct {
 	source *Source
-	outbox *table.Outbox    // &source.Outbox
-	shared *delivery.Shared // source.Shared
+	outbox *table.Outbox // &source.Outbox
+	deps   *delivery.Deps
+	memory *delivery.Memory
 	log    *slog.Logger
 
 	info      table.Info
-	admission delivery.Admission
+	admission delivery.Session
 	origin    origin
 }
 

@@ -88,7 +88,7 @@ func (su *startup) newSettling(s *session) *settling {
 		replaced:       &s.replaced,
 		stopping:       s.stopping,
 		watcher:        su.watcher,
-		progress:       newProgress(su.shared.Guarantee),
+		progress:       newProgress(su.deps.Guarantee),
 	}
 }
 
@@ -98,7 +98,7 @@ func (st *settling) settleLoop(ctx context.Context) error {
 	defer st.distance.close()
 
 	pass := &settlePass{
-		settler: settle.NewSettler(st.sql, st.outbox.SettleTarget(st.info), st.shared.DeadLetters.Buffer),
+		settler: settle.NewSettler(st.sql, st.outbox.SettleTarget(st.info), st.deps.DeadLetters.Buffer),
 		work:    st.tracker.NewWaiter(),
 		backoff: retryMin,
 	}

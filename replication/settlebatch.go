@@ -44,7 +44,7 @@ func (st *settling) settleBatch(ctx context.Context, pass *settlePass) error {
 	if err := st.watcher.StoreDeletes(ctx, st.sql); err != nil {
 		return err
 	}
-	if st.shared.DeadLetters.Buffer.Stale() {
+	if st.deps.DeadLetters.Buffer.Stale() {
 		st.overlap.StopResending()
 		return delivery.ErrBlockedKeysStale // restart now, or rows would be blocked by a dead letter that no longer exists
 	}
@@ -125,10 +125,10 @@ func (st *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []settl
 		live := firstLive != 0 && p.Token >= firstLive
 		if outcomes[i] == settle.Removed && st.blamesApplication(live) {
 			deleted = true
-			st.shared.WarnOfRemoved(p.Row) // HandleOutcome omits a row that predates the session
+			st.memory.Outcomes.WarnOfRemoved(p.Row) // Handle omits a row that predates the session
 		}
 
-		done, err := st.shared.HandleOutcome(p, outcomes[i], live)
+		done, err := st.memory.Outcomes.Handle(p, outcomes[i], live)
 		if err != nil {
 			return settled, err
 		}
@@ -144,7 +144,7 @@ func (st *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []settl
 	}
 
 	st.source.lifecycle.ObserveDeletes(deleted)
-	st.shared.Metrics.Settled.Add(float64(settled))
+	st.deps.Metrics.Settled.Add(float64(settled))
 	return settled, nil
 }
 
@@ -168,7 +168,7 @@ func (st *settling) blamesApplication(live bool) bool {
 // resolveIfDeadLettered lets the published position pass a locked row whose dead letter is written. A new session ignores
 // the position of a dead letter that is older than the stored progress, so that progress has to cover it.
 func (st *settling) resolveIfDeadLettered(p checkpoint.Pending) {
-	if p.DeadLettered && st.defersSettling() && !st.shared.DeadLetters.Buffer.Contains(p.Row) {
+	if p.DeadLettered && st.defersSettling() && !st.deps.DeadLetters.Buffer.Contains(p.Row) {
 		st.tracker.DeadLetterWritten(p.Token)
 	}
 }

@@ -54,7 +54,7 @@ func (s *session) drain(limit time.Duration) error {
 			break
 		}
 
-		if err := s.waitFor(s.drained, s.shared.Publisher.Wake()); err != nil {
+		if err := s.waitFor(s.drained, s.deps.Publisher.Wake()); err != nil {
 			return err
 		}
 	}
@@ -195,7 +195,7 @@ func (s *session) catchingUp() bool {
 
 	lag := slot.Lag(s.shutdown.target, max(s.feedback.received, s.origin.confirmed))
 	silent := min(time.Since(s.shutdown.since), time.Since(s.feedback.lastReceived)) > busySilence
-	return lag <= catchUpBytes && (lag > 0 && !silent || len(s.shared.Publisher.Waiting()) > 0)
+	return lag <= catchUpBytes && (lag > 0 && !silent || len(s.deps.Publisher.Waiting()) > 0)
 }
 
 // awaitApproval waits until the settle goroutine has stored the latest settled LSN, so that it may

@@ -34,7 +34,8 @@ import (
 // Options configure a Source.
 type Options struct {
 	Config    Config
-	Shared    *delivery.Shared
+	Deps      *delivery.Deps
+	Memory    *delivery.Memory
 	Lifecycle *slotlifecycle.Controller // provides the slot
 	Registry  prometheus.Registerer
 
@@ -59,7 +60,8 @@ type Options struct {
 type Source struct {
 	cfg               Config
 	outbox            table.Outbox
-	shared            *delivery.Shared
+	deps              *delivery.Deps
+	memory            *delivery.Memory
 	lifecycle         *slotlifecycle.Controller
 	stateTable        state.Table
 	metrics           *metrics
@@ -123,7 +125,7 @@ func (p Phase) Active() bool { return p != PhaseStopped && p != PhaseConnecting 
 // New returns a Source without connecting.
 func New(o Options) *Source {
 	src := &Source{
-		cfg: o.Config, outbox: *o.Shared.Outbox, shared: o.Shared, lifecycle: o.Lifecycle, stateTable: state.For(o.Shared.Outbox),
+		cfg: o.Config, outbox: *o.Deps.Outbox, deps: o.Deps, memory: o.Memory, lifecycle: o.Lifecycle, stateTable: state.For(o.Deps.Outbox),
 		onTakeoverRequest: o.OnTakeoverRequest, beforeStop: o.BeforeStop, readsCommitted: o.ReadsCommitted,
 		sweep: o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}

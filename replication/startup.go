@@ -47,7 +47,7 @@ func (su *startup) open(ctx context.Context) (err error) {
 	var identified errgroup.Group
 	identified.Go(func() error { return su.identifyServer(ctx) })
 
-	su.admission, err = su.shared.Admit(ctx, su.sql, su.info)
+	su.admission, err = su.memory.Admit(ctx, su.sql, su.info)
 	if err := cmp.Or(identified.Wait(), err); err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (su *startup) open(ctx context.Context) (err error) {
 	}
 
 	su.handover, err = su.source.lifecycle.Start(ctx,
-		slotlifecycle.Leader{SQL: su.sql, Repl: su.repl, Info: su.info, OnSnapshot: func() { su.source.setPhase(PhaseCopying) }})
+		slotlifecycle.Leader{Session: su.admission, SQL: su.sql, Repl: su.repl, Info: su.info, OnSnapshot: func() { su.source.setPhase(PhaseCopying) }})
 	if err != nil {
 		return err
 	}
@@ -82,6 +82,8 @@ func (su *startup) open(ctx context.Context) (err error) {
 		return err
 	}
 
+	su.admission.Copying = su.slot.Copying
+	su.admission.Replays = su.slot.Replays
 	su.origin.confirmed = su.slot.Confirmed
 	su.origin.pid = su.slot.PID
 	return su.loadResumeState(ctx)
@@ -90,13 +92,12 @@ func (su *startup) open(ctx context.Context) (err error) {
 // readFormerDeadLetters shows a relay that halts what its predecessors have left in the dead-letter table. Like any other
 // relay, it must resume after the last dead letter, and skip the completed ones that the slot replays.
 func (su *startup) readFormerDeadLetters(ctx context.Context) error {
-	deadLetters := su.shared.DeadLetters
-	store := deadletter.For(su.outbox)
-	if deadLetters.Buffer != nil || su.shared.Outbox.Temporary {
+	deadLetters := su.deps.DeadLetters
+	if deadLetters.Buffer != nil {
 		return nil
 	}
 	deadLetters.ClearFormer()
-	readable, err := store.MayHaveReadableRows(ctx, su.sql)
+	readable, err := su.deps.UnusedDeadLetters.MayHaveReadableRows(ctx, su.sql)
 	if err != nil {
 		return err
 	}
@@ -105,6 +106,7 @@ func (su *startup) readFormerDeadLetters(ctx context.Context) error {
 	}
 
 	su.formerDeadLetters = true // the last one's position applies with any column settings
+	store := deadletter.For(su.outbox)
 	schema, err := store.ReadUnusedSchema(ctx, su.sql, su.info)
 	if err != nil {
 		return err
@@ -144,14 +146,14 @@ func (su *startup) identifyServer(ctx context.Context) error {
 // newSession returns a session with its tracker, window and decoder, ready for START_REPLICATION.
 func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 	s := &session{scope: su.scope, resume: su.resume, decoder: su.newDecoder()}
-	s.lookup = lookup{outbox: su.outbox, info: &su.info, shared: su.shared, connect: su.connectSameServer, resume: s.resumeReading, record: s.decoder.TextRecord}
+	s.lookup = lookup{outbox: su.outbox, info: &su.info, deps: su.deps, connect: su.connectSameServer, resume: s.resumeReading, record: s.decoder.TextRecord}
 	s.lookup.aheadBytes = su.source.heldBytes / 2
 	s.overlap, err = su.handover.Complete(ctx, &s.lookup)
 	if err != nil {
 		return nil, err
 	}
 
-	su.shared.DeadLetters.WarnIfOmitted(su.origin.confirmed, su.slot.Replays)
+	su.deps.DeadLetters.WarnIfOmitted(su.origin.confirmed, su.slot.Replays)
 	if su.info.Model.ReusableIDs() {
 		s.ids = &reusedIDs{outbox: su.outbox, info: &su.info, log: su.log}
 	}
@@ -170,7 +172,7 @@ func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 	s.tracker = checkpoint.NewTracker(checkpoint.Options{
 		Rows: rows, Window: window, Start: su.origin.confirmed, Settles: su.source.settles(), StartPosition: su.resume.settled, Strict: su.listsSettledRows(),
 	})
-	s.window = &delivery.Window{Tracker: s.tracker, Shared: su.shared, Acker: s, Wait: s.wait}
+	s.window = delivery.NewWindow(su.deps, su.memory.Isolation, su.admission, s.tracker, s, s.wait)
 
 	if err := s.tracker.AddRecovered(su.resume.record.Unsettled); err != nil {
 		return nil, err
@@ -180,7 +182,7 @@ func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 	s.signals.room = s.tracker.NewWaiter()
 	s.signals.wake = make(chan struct{}, 1)
 	s.feedback.trusted.Store(true) // the controller has just checked the publication
-	su.shared.DeadLetters.Buffer.SetRowEncoder(s.decoder.TextRecord)
+	su.deps.DeadLetters.Buffer.SetRowEncoder(s.decoder.TextRecord)
 	s.window.EnableResend(delivery.ResendOptions{CheckLease: s.checkLease, EncodeRow: s.decoder.TextRecord})
 	s.updates.wanted.Store(true)
 	s.txn.position.Timeline = su.slot.Moves.Timeline(su.origin.timeline)
@@ -188,7 +190,7 @@ func (su *startup) newSession(ctx context.Context) (_ *session, err error) {
 }
 
 func (su *startup) newDecoder() *decoder.Decoder {
-	d := decoder.New(su.outbox.Table, su.outbox.Columns, su.shared.RowLimit)
+	d := decoder.New(su.outbox.Table, su.outbox.Columns, su.deps.RowLimit)
 	d.Read(su.info.Model.DecoderOptions)
 
 	if p := su.slot.Publication; p.TableOID == su.info.TableOID {
@@ -211,7 +213,7 @@ func (su *startup) newDecoder() *decoder.Decoder {
 // start issues START_REPLICATION for s. With LSN 0/0 the server starts at the slot's confirmed LSN.
 func (su *startup) start(ctx context.Context, s *session) error {
 	messages := ""
-	limit := su.shared.RowLimit
+	limit := su.deps.RowLimit
 	if su.outbox.MessagePrefix != "" {
 		messages = ", messages 'true'"
 		limit = su.slot.Messages.MaxBytes + messageOverhead

@@ -224,7 +224,7 @@ func (l *lookup) decode(values [][]byte) (*outbox.Event, *decoder.RowError, erro
 	}
 
 	if large {
-		ev.Size = l.shared.RowLimit + 1
+		ev.Size = l.deps.RowLimit + 1
 	}
 	return ev, fault, nil
 }

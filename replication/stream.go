@@ -20,7 +20,7 @@ import (
 func (s *session) stream(abortCtx context.Context) error {
 	now := time.Now()
 	s.feedback.lastReceived = now
-	s.shared.Lease.Renew(now, s.source.cfg.StatusInterval, s.source.timeout.value)
+	s.deps.Lease.Renew(now, s.source.cfg.StatusInterval, s.source.timeout.value)
 	s.source.update(func(next *State) {
 		next.Phase = PhaseStreaming
 		next.Since = now
@@ -78,7 +78,7 @@ func (s *session) haltAtPoison(err error) error {
 // haltsAtRejection reports whether the only failure is that of one record, which cannot be dead-lettered.
 func (s *session) haltsAtRejection() bool {
 	failure, failed := errors.AsType[*delivery.PublishError](s.window.Failure())
-	deadLetters, _ := s.shared.DeadLetters.Buffer.Enabled()
+	deadLetters, _ := s.deps.DeadLetters.Buffer.Enabled()
 	return failed && failure.Alone && !deadLetters && s.shutdown.since.IsZero() && s.signals.sqlFailure.Load() == nil
 }
 
@@ -92,7 +92,7 @@ func (s *session) awaitInFlight() {
 	}
 	for !drained() && s.signals.sqlFailure.Load() == nil && !s.wire.Ended() {
 		s.signals.interrupted.Store(false)
-		if s.waitFor(drained, s.shared.Publisher.Wake()) != nil {
+		if s.waitFor(drained, s.deps.Publisher.Wake()) != nil {
 			return
 		}
 	}
@@ -119,8 +119,8 @@ func (s *session) step() error {
 		return s.stepBackgroundRetry()
 	}
 	if !s.hasRoom() {
-		s.backPressure.WarnIfBlocked(s.log, s.shared.Publisher.Waiting(), s.tracker.InFlight())
-		return s.waitConnected(s.hasRoom, s.shared.Publisher.Wake())
+		s.backPressure.WarnIfBlocked(s.log, s.deps.Publisher.Waiting(), s.tracker.InFlight())
+		return s.waitConnected(s.hasRoom, s.deps.Publisher.Wake())
 	}
 
 	typ, msg, large, err := s.next()
@@ -186,7 +186,7 @@ func (s *session) failure() error {
 // applies back-pressure to the server.
 func (s *session) hasRoom() bool {
 	rows, _ := s.tracker.Available()
-	return rows > 0 && deadLetterCopies*s.shared.DeadLetters.Buffer.Bytes()+s.window.CopiedBytes() < s.shared.Publisher.FreeBytes()
+	return rows > 0 && deadLetterCopies*s.deps.DeadLetters.Buffer.Bytes()+s.window.CopiedBytes() < s.deps.Publisher.FreeBytes()
 }
 
 // waitFor blocks until ready may have become true, wake fires, an interrupt arrives or a timer

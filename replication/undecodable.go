@@ -57,7 +57,7 @@ func (s *session) encodingRemedy(to pglogrepl.LSN) string {
 
 	skip := fmt.Sprintf("stop the relays and run %s --to %v to skip its transaction and all other unpublished events before that LSN (%s)",
 		s.outbox.Command("slot advance"), to, s.source.lifecycle.SkipCost())
-	if s.source.settles() && !s.shared.LeavingKeep() {
+	if s.source.settles() && !s.admission.LeavingKeep {
 		return skip + "; the next relay publishes the pending rows from the table"
 	}
 

@@ -26,8 +26,8 @@ func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
 	buffer.SetRowEncoder(func() []byte { return make([]byte, windowBytes) })
 
 	x := &session{
-		scope: &scope{shared: &delivery.Shared{Publisher: idlePublisher{},
-			DeadLetters: delivery.NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), buffer, nil)}},
+		scope: &scope{deps: &delivery.Deps{Publisher: idlePublisher{},
+			DeadLetters: delivery.NewDeadLetters(delivery.DeadLetterOptions{Buffer: buffer, Registry: prometheus.NewRegistry(), Log: slog.New(slog.DiscardHandler)})}},
 		window:  new(delivery.Window),
 		tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true}),
 	}

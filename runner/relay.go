@@ -64,7 +64,7 @@ func newSingle(cfg config.Config, o Options) (*Relay, error) {
 	options.Kafka.TopicCounter = o.Internal.Limiter
 	options.Internal.Trace = trace
 	options.Internal.OwnMonitoring = true
-	options.Internal.Temporary = trace != nil // the table of walrelay compare needs no state or dead letters
+	options.Internal.NoOwnTables = trace != nil // the table of walrelay compare needs no state or dead letters
 
 	r, err := relay.New(options)
 	if err != nil {

@@ -36,6 +36,7 @@ type Batch struct {
 	buffer valueBuffer
 	values [][]byte // buffer returned by row
 	waiter *checkpoint.Waiter
+	wait   delivery.WaitFunc // set by Publish
 
 	record   *Record
 	finished atomic.Bool // every published row is settled or listed in record.rows
@@ -59,10 +60,13 @@ func newBatch(columns int, t valueBuffer) *Batch {
 }
 
 // open creates the window that tracks the batch's rows in flight. Call it after the last add.
-func (b *Batch) open(shared *delivery.Shared) error {
-	b.Window = &delivery.Window{Shared: shared, Acker: b, Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: len(b.rows), Settles: true})}
-	b.waiter = b.Window.Tracker.NewWaiter()
-	return b.Window.Tracker.Open(0, 0)
+func (b *Batch) open(r *Reader) error {
+	tracker := checkpoint.NewTracker(checkpoint.Options{Rows: len(b.rows), Settles: true})
+	wait := func(cond func() bool, also <-chan struct{}) error { return b.wait(cond, also) }
+	b.reader = r
+	b.Window = delivery.NewWindow(r.table.Deps, r.table.Isolation, r.Conn.Session, tracker, b, wait)
+	b.waiter = tracker.NewWaiter()
+	return tracker.Open(0, 0)
 }
 
 // Len returns the number of rows.
@@ -135,20 +139,25 @@ func (b *Batch) Event(i int) (ev *outbox.Event, fault, err error) {
 	case read.fault != nil:
 		fault = read.fault
 	case fault == nil && read.large:
-		fault = &delivery.TooLargeError{Limit: b.reader.table.RowLimit}
+		fault = &delivery.TooLargeError{Limit: b.reader.table.Deps.RowLimit}
 	}
 
 	return ev, fault, nil
 }
 
-// Peek decodes a copy of row i. It ignores errors, and returns nil if it cannot decode anything.
-func (b *Batch) Peek(i int) *outbox.Event {
-	values := b.row(i)
-	for k := range values {
-		values[k] = slices.Clone(values[k])
+// PeekRows identifies the rows from copies of them. It omits those that cannot be decoded at all, which Publish reports.
+func (b *Batch) PeekRows(identify func(*outbox.Event) checkpoint.Row) []checkpoint.Pending {
+	rows := make([]checkpoint.Pending, 0, b.Len())
+	for i := range b.Len() {
+		values := b.row(i)
+		for k := range values {
+			values[k] = slices.Clone(values[k])
+		}
+		if ev, _ := b.reader.decoder.Row(values, b.rows[i].large); ev != nil {
+			rows = append(rows, checkpoint.Pending{Row: identify(ev)})
+		}
 	}
-	ev, _ := b.reader.decoder.Row(values, b.rows[i].large)
-	return ev
+	return rows
 }
 
 // Acked implements Acker. It runs on the Kafka client's goroutine.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/leader"
 )
@@ -19,9 +20,9 @@ var errUnverified = errors.New("ping PostgreSQL")
 type LockedConn struct {
 	*pgx.Conn
 	Table      *Table
+	Session    delivery.Session
 	PID        uint32                      // of the backend; it changes behind a transaction pooler
 	VerifyLock func(context.Context) error // verifies the lock on another connection; nil if Conn holds it
-	OnPing     func(time.Time)             // receives VerifiedAt after each ping
 	VerifiedAt time.Time                   // start of the last query that verified the lock
 }
 
@@ -36,7 +37,7 @@ func (c *LockedConn) Ping(ctx context.Context) error {
 		return fmt.Errorf("ping PostgreSQL: %w", err)
 	}
 	if pid != c.PID {
-		return postgres.PoolerError(&c.Table.Outbox.Database.Config)
+		return postgres.PoolerError(&c.Table.Marking.Database.Config)
 	}
 
 	if c.VerifyLock != nil {
@@ -46,7 +47,7 @@ func (c *LockedConn) Ping(ctx context.Context) error {
 	}
 
 	c.verified(requested)
-	c.OnPing(requested)
+	c.Table.OnPing(requested)
 	return nil
 }
 
@@ -70,5 +71,5 @@ func (c *LockedConn) renewLease(requested time.Time) {
 // verified records that the advisory lock was held at the given time or later.
 func (c *LockedConn) verified(at time.Time) {
 	c.VerifiedAt = at
-	c.Table.Lease.Renew(at, leader.PingInterval, leader.IdleTimeout)
+	c.Table.Deps.Lease.Renew(at, leader.PingInterval, leader.IdleTimeout)
 }

@@ -22,7 +22,7 @@ func (o *OutboxRows) Begin(b *Batch) {
 	o.seed = maphash.MakeSeed()
 	o.keys = o.keys[:0]
 	b.Window.EnableResend(delivery.ResendOptions{
-		CheckLease: b.reader.Conn.Table.Lease.Check,
+		CheckLease: b.reader.table.Deps.Lease.Check,
 		Withdraw: func(_ *outbox.Event, row checkpoint.Row, token uint64, why error) delivery.Follows {
 			return o.withdraw(b, row, token, why)
 		},
@@ -33,8 +33,8 @@ func (o *OutboxRows) Begin(b *Batch) {
 func (o *OutboxRows) withdraw(b *Batch, row checkpoint.Row, token uint64, why error) delivery.Follows {
 	// Only Kafka's rejection is remembered, because the next poll finds any other cause itself. If a topic's pause were
 	// remembered, that poll could dead-letter the row after the topic has been resumed, and later rows would overtake it.
-	if shared := b.Window.Shared; shared.Isolation.IsRejection(why) {
-		shared.DeadLetters.Buffer.MarkRejected(row, why)
+	if t := b.reader.table; t.Isolation.IsRejection(why) {
+		t.Deps.DeadLetters.Buffer.MarkRejected(row, why)
 	}
 	b.Window.Tracker.Withdraw(token)
 
@@ -49,7 +49,7 @@ func (o *OutboxRows) Identify(ev *outbox.Event) checkpoint.Row {
 }
 
 func (o *OutboxRows) Admit(b *Batch, ev *outbox.Event, row checkpoint.Row) bool {
-	deadLetters := b.Window.Shared.DeadLetters
+	deadLetters := b.reader.table.Deps.DeadLetters
 	key := o.orderKey(deadLetters, ev)
 	if b.blocks(key) {
 		return false
@@ -67,7 +67,7 @@ func (o *OutboxRows) Admit(b *Batch, ev *outbox.Event, row checkpoint.Row) bool 
 // in flight. If the earlier row's topic is unavailable, the next poll reads that row again, and a
 // dead letter written now would wrongly block it.
 func (o *OutboxRows) Reject(b *Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
-	buffer := b.Window.Shared.DeadLetters.Buffer
+	buffer := b.reader.table.Deps.DeadLetters.Buffer
 	key := o.keys[token-1]
 	precedes := func(other uint64) bool { return other < token && o.keys[other-1].same(key) }
 	if on, _ := buffer.Enabled(); on && buffer.BlocksKeys() && slices.ContainsFunc(b.Window.Tracker.InFlightTokens(), precedes) {

@@ -11,13 +11,15 @@ import (
 
 var errInvalidRecord = errors.New("invalid record")
 
+func readerOf(t *Table) *Reader { return &Reader{table: t, Conn: &LockedConn{Table: t}} }
+
 func openResendingBatch(t *testing.T, rows int) *Batch {
 	t.Helper()
 	b := &Batch{rows: make([]row, rows)}
-	err := b.open(&delivery.Shared{
-		DeadLetters: &delivery.DeadLetters{Buffer: settle.NewDeadLetterBuffer(true)},
-		Isolation:   &delivery.Isolation{IsRejection: func(err error) bool { return errors.Is(err, errInvalidRecord) }},
-	})
+	err := b.open(readerOf(&Table{
+		Deps:      &delivery.Deps{Publisher: idlePublisher{}, DeadLetters: &delivery.DeadLetters{Buffer: settle.NewDeadLetterBuffer(true)}},
+		Isolation: &delivery.Isolation{IsRejection: func(err error) bool { return errors.Is(err, errInvalidRecord) }},
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +35,7 @@ func TestWithdrawnRowRemembersOnlyARejection(t *testing.T) {
 
 		handler.withdraw(b, withdrawn, b.Window.Tracker.Add(withdrawn, 1), why)
 
-		if got := b.Window.Shared.DeadLetters.Buffer.Rejection(withdrawn) != nil; got != remembered {
+		if got := b.reader.table.Deps.DeadLetters.Buffer.Rejection(withdrawn) != nil; got != remembered {
 			t.Errorf("%q is remembered: %t", why, got)
 		}
 	}

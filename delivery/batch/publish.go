@@ -3,33 +3,18 @@ package batch
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/internal/logonce"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/leader"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/statement"
-	"walrelay/postgres/table"
 	"walrelay/sink"
 )
-
-// Table is what the batch readers and publishers of one outbox share. It outlives them.
-type Table struct {
-	*delivery.Shared
-	Outbox   *table.Outbox
-	MaxRows  int   // per batch
-	MaxBytes int64 // per batch
-	Waiter   Waiter
-	Polled   PolledRows // nil if the relay never streams
-	OnRead   func(rows int, took time.Duration)
-
-	Locked atomic.Int64 // published rows that the last attempt could not settle
-	slowBy int64        // bytes by which a slow connection reduces MaxBytes
-}
 
 // Publisher reads a batch of rows with a query, produces it, waits for Kafka and settles it. It
 // owns no connection, lock or goroutine, and has no record in flight after a successful call.
@@ -50,7 +35,7 @@ type Publisher struct {
 	retryAt      time.Time // next attempt to settle the unsettled rows
 	backoff      time.Duration
 	began        time.Time
-	warned       time.Time // time of the last warning about locked rows
+	logged       logonce.Messages
 }
 
 // RowHandler is what differs between publishing outbox rows and retrying dead letters.
@@ -66,7 +51,7 @@ type RowHandler interface {
 }
 
 // NewPublisher prepares the statements of the settler and the query.
-func NewPublisher(ctx context.Context, conn *LockedConn, q Query, s Settler, rows RowHandler, record *Record) (*Publisher, error) {
+func NewPublisher(ctx context.Context, conn *LockedConn, q Query, s Settler, rows RowHandler) (*Publisher, error) {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -75,7 +60,7 @@ func NewPublisher(ctx context.Context, conn *LockedConn, q Query, s Settler, row
 	}
 
 	reader, err := NewReader(ctx, conn, q)
-	return &Publisher{Reader: reader, settler: s, rows: rows, Record: record, backoff: retryMin, began: time.Now()}, err
+	return &Publisher{Reader: reader, settler: s, rows: rows, Record: &conn.Table.Record, backoff: retryMin, began: time.Now()}, err
 }
 
 // Publish produces a batch that Read has returned, and settles it. Rows of unavailable topics are
@@ -99,7 +84,7 @@ func (p *Publisher) Publish(stopCtx, abortCtx context.Context, b *Batch) error {
 	if p.Conn.IsClosed() || abortCtx.Err() != nil {
 		return delivery.Leaving(b.Window.HoldsSent(), errors.Join(err, abortCtx.Err()))
 	}
-	if errors.Is(err, errUnverified) && !p.table.Guarantee.Transactional() {
+	if errors.Is(err, errUnverified) && !p.table.Deps.Guarantee.Transactional() {
 		p.awaitSent(abortCtx, b)
 	}
 
@@ -114,7 +99,7 @@ const sentLimit = time.Second
 // awaitSent stops sending after the lock's connection has failed, and waits for the responses to the
 // requests that were already sent. Their rows can still be settled, which avoids duplicates.
 func (p *Publisher) awaitSent(abortCtx context.Context, b *Batch) {
-	p.table.Lease.Revoke()
+	p.table.Deps.Lease.Revoke()
 	ctx, done := context.WithTimeout(abortCtx, sentLimit)
 	defer done()
 
@@ -136,7 +121,7 @@ var errDeferred = errors.New("deferred to the next poll")
 // produce sends a batch to Kafka and waits for the acknowledgements.
 func (p *Publisher) produce(stopCtx, abortCtx context.Context, b *Batch) error {
 	w := b.Window
-	w.Wait = p.waitOrDefer(stopCtx, abortCtx, b)
+	b.wait = p.waitOrDefer(stopCtx, abortCtx, b)
 	err := p.produceRows(stopCtx, b)
 	if errors.Is(err, errDeferred) {
 		err = nil
@@ -163,14 +148,14 @@ func (p *Publisher) produce(stopCtx, abortCtx context.Context, b *Batch) error {
 	return err
 }
 
-// waitOrDefer returns the Window.Wait of a batch.
-func (p *Publisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch) func(func() bool, <-chan struct{}) error {
+// waitOrDefer returns how the window of a batch waits.
+func (p *Publisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch) delivery.WaitFunc {
 	began := time.Now()
 	return func(cond func() bool, also <-chan struct{}) error {
 		if stopCtx.Err() != nil || b.Window.Broken() {
 			return errDeferred
 		}
-		if also == nil && p.table.Publisher.Waiting() != nil { // records for an unavailable topic get no acknowledgement
+		if also == nil && p.table.Deps.Publisher.Waiting() != nil { // records for an unavailable topic get no acknowledgement
 			return errDeferred
 		}
 
@@ -182,7 +167,7 @@ func (p *Publisher) waitOrDefer(stopCtx, abortCtx context.Context, b *Batch) fun
 		}
 
 		// Exactly-once cannot queue the records of an unavailable topic, so it defers the batch to apply a pause.
-		if also != nil && p.table.Guarantee.Transactional() && b.rowWait() >= leader.PingInterval {
+		if also != nil && p.table.Deps.Guarantee.Transactional() && b.rowWait() >= leader.PingInterval {
 			b.deferred = true
 			b.Waited = true
 			return errDeferred
@@ -207,7 +192,7 @@ func (p *Publisher) produceRows(stopCtx context.Context, b *Batch) error {
 
 // awaitResponses waits for Kafka, and meanwhile takes back the records whose topics are unavailable.
 func (p *Publisher) awaitResponses(abortCtx context.Context, b *Batch) error {
-	kafka := p.table.Publisher
+	kafka := p.table.Deps.Publisher
 	b.Window.Flush(false) // no more rows follow, so do not linger
 	b.Waiting = kafka.Waiting()
 
@@ -229,7 +214,7 @@ func (p *Publisher) awaitResponses(abortCtx context.Context, b *Batch) error {
 
 // produceRow produces, dead-letters or defers row i.
 func (p *Publisher) produceRow(b *Batch, i int) error {
-	if err := p.Conn.Table.Lease.Check(); err != nil {
+	if err := p.Conn.Table.Deps.Lease.Check(); err != nil {
 		return err
 	}
 

@@ -22,13 +22,10 @@ func TestRowsAfterAQuotaFailureAreSettled(t *testing.T) {
 		b := openResendingBatch(t, 3)
 		b.rows = nil // they are produced here
 		w := b.Window
-		w.Shared.Publisher = idlePublisher{}
 		for i, result := range []error{nil, cause, nil} {
 			w.Complete(w.Tracker.Add(checkpoint.Row{RowID: int64(i + 1)}, 1), result)
 		}
 
-		b.reader = &Reader{table: &Table{Shared: w.Shared}}
-		b.reader.Conn = &LockedConn{Table: b.reader.table}
 		p := &Publisher{Reader: b.reader, rows: new(OutboxRows)}
 		if err := p.produce(t.Context(), t.Context(), b); !errors.Is(err, cause) {
 			t.Errorf("the batch ended with %v", err)

@@ -22,7 +22,7 @@ import (
 	"walrelay/postgres/table"
 )
 
-// Query describes which rows a BatchReader reads, and in which order. The table's alias is l.
+// Query describes which rows a Reader reads, and in which order. The table's alias is l.
 type Query struct {
 	Tag   string // names the query in its comment; "poll" if empty
 	Table outbox.Table
@@ -84,14 +84,14 @@ type Reader struct {
 // NewReader prepares a query and its decoder.
 func NewReader(ctx context.Context, conn *LockedConn, q Query) (*Reader, error) {
 	t := conn.Table
-	rows, err := decoder.NewRows(q.Table, t.Outbox.Columns, q.Columns, q.DecoderOptions)
+	rows, err := decoder.NewRows(q.Table, t.Marking.Columns, q.Columns, q.DecoderOptions)
 	if err != nil {
 		return nil, &postgres.FatalError{Reason: err.Error()}
 	}
 
 	rows.In(q.Zone)
 	if q.Projection.List == "" {
-		q.Projection = table.NewProjection(t.Outbox.Columns, rows.Columns(), t.RowLimit)
+		q.Projection = table.NewProjection(t.Marking.Columns, rows.Columns(), t.Deps.RowLimit)
 	}
 
 	ctx, done := postgres.WithTimeout(ctx)
@@ -99,7 +99,7 @@ func NewReader(ctx context.Context, conn *LockedConn, q Query) (*Reader, error) 
 
 	prepared, err := statement.Prepare(ctx, conn.Conn, querySQL(q))
 	if postgres.IsPermissionDenied(err) {
-		return nil, t.Outbox.PrivilegeError("SELECT", err)
+		return nil, t.Marking.PrivilegeError("SELECT", err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("prepare the poll: %w", err)
@@ -247,13 +247,12 @@ func (r *Reader) Read(ctx context.Context, filter []byte) (b *Batch, err error) 
 	}
 
 	r.table.OnRead(b.Len(), r.Took)
-	b.reader = r
 	if !statement.IsShared(r.Conn.Conn) { // thousands of pooled tables must not keep a buffer each
 		r.buffer = b.buffer
 	}
 
 	b.More = unsendable || filled || b.Len() == maxRows || len(b.buffer.arena) >= int(limit)
-	return b, b.open(r.table.Shared)
+	return b, b.open(r)
 }
 
 // readUnsendable returns a batch with only the next row, which PostgreSQL failed to send with err.
@@ -298,7 +297,7 @@ func (r *Reader) readNext(ctx context.Context, filter []byte, list []string) ([]
 	from := r.query.forFilter(filter)
 	ids, secondaries := settle.KeyStrings(r.Unsettled)
 	args := [][]byte{ArrayLiteral(ids), ArrayLiteral(secondaries)}
-	where := strings.ReplaceAll(from.excludingSQL("$1", "$2"), "$5", "$3") + r.table.Outbox.GuardSQL("AND")
+	where := strings.ReplaceAll(from.excludingSQL("$1", "$2"), "$5", "$3") + r.table.Marking.GuardSQL("AND")
 	if filter != nil {
 		args = append(args, filter)
 	}
@@ -322,7 +321,7 @@ func (r *Reader) limits() (rows int, bytes int64) {
 	rows = r.table.MaxRows
 	bytes = r.table.byteLimit()
 	if statement.IsShared(r.Conn.Conn) {
-		rows, bytes = shareOf(r.table.Publisher.FreeBytes(), rows, bytes)
+		rows, bytes = shareOf(r.table.Deps.Publisher.FreeBytes(), rows, bytes)
 	}
 	return max(rows, r.query.MinRows), bytes
 }
@@ -354,7 +353,7 @@ func (t *Table) adaptByteLimit(bytes int, took time.Duration) {
 // is unchanged.
 func (r *Reader) checkIdentity(pid, mark []byte) error {
 	if string(pid) != strconv.Itoa(int(r.Conn.PID)) {
-		return postgres.PoolerError(&r.table.Outbox.Database.Config)
+		return postgres.PoolerError(&r.table.Marking.Database.Config)
 	}
 	if string(mark) != r.query.Fingerprint {
 		return delivery.ErrTableChanged

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"walrelay/checkpoint"
-	"walrelay/delivery"
 )
 
 // published returns an open batch of three rows.
@@ -15,7 +14,7 @@ func published(t *testing.T, s *Record) *Batch {
 	for range 3 {
 		b.add([][]byte{{'x'}}, false)
 	}
-	if err := b.open(new(delivery.Shared)); err != nil {
+	if err := b.open(readerOf(new(Table))); err != nil {
 		t.Fatal(err)
 	}
 	return b

@@ -33,7 +33,7 @@ type Settler interface {
 // which polls exclude.
 func (p *Publisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Batch) error {
 	for part := range slices.Chunk(rows, settleRows) {
-		if polled := p.table.Polled; polled != nil {
+		if polled := p.table.Polled; polled != nil && p.Conn.Session.HasState {
 			if err := polled.StorePolled(ctx, p.Conn.Conn, part); err != nil {
 				return err
 			}
@@ -49,21 +49,21 @@ func (p *Publisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Ba
 		}
 
 		p.Conn.renewLease(requested)
-		p.table.WarnIfMatchedByID(b == nil && p.InheritedIDs, part, outcomes)
+		p.table.Outcomes.WarnIfMatchedByID(b == nil && p.InheritedIDs, part, outcomes)
 
 		n := 0
 		for i, row := range part {
-			if outcomes[i] == settle.Invisible && p.table.Guarantee.AbandonsInvisible(time.Since(p.began)) {
+			if outcomes[i] == settle.Invisible && p.table.Deps.Guarantee.AbandonsInvisible(time.Since(p.began)) {
 				outcomes[i] = settle.Removed
 			}
 
 			// With RELAY_AFTER_PUBLISH=delete, a late statement of a former leader can remove a row too.
-			deleted := outcomes[i] == settle.Removed && row.XID == 0 && b != nil && p.table.Outbox.AfterPublish == checkpoint.Mark
+			deleted := outcomes[i] == settle.Removed && row.XID == 0 && b != nil && p.table.Marking.AfterPublish == checkpoint.Mark
 			if deleted && p.table.Polled != nil {
 				p.table.Polled.PolledRowDeleted()
 			}
 
-			done, err := p.table.HandleOutcome(row, outcomes[i], row.XID == 0)
+			done, err := p.table.Outcomes.Handle(row, outcomes[i], row.XID == 0)
 			if err != nil {
 				return err
 			}
@@ -81,12 +81,12 @@ func (p *Publisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Ba
 			}
 		}
 
-		p.table.Metrics.Settled.Add(float64(n))
+		p.table.Deps.Metrics.Settled.Add(float64(n))
 		p.table.Settled.AddRows(n)
 	}
 
 	p.table.Locked.Store(int64(len(p.Unsettled)))
-	if p.table.Guarantee.Transactional() {
+	if p.table.Deps.Guarantee.Transactional() {
 		rows := slices.DeleteFunc(slices.Clone(p.Unsettled), func(row checkpoint.Pending) bool { return row.DeadLettered })
 		p.Record.rows.Store(new(append(rows, p.AlsoListed...)))
 	}
@@ -136,11 +136,10 @@ func (p *Publisher) SettleAgain(ctx context.Context) error {
 
 // WarnLocked logs, at most once a minute, that locked rows have stopped publishing.
 func (p *Publisher) WarnLocked() {
-	if time.Since(p.warned) < time.Minute {
+	if !p.logged.Due("locked", time.Minute) {
 		return
 	}
-	p.warned = time.Now()
-	p.table.Log.Warn("publishing is blocked: another transaction has locked published rows or the dead-letter table", "table", p.query.Table.String(),
+	p.table.Deps.Log.Warn("publishing is blocked: another transaction has locked published rows or the dead-letter table", "table", p.query.Table.String(),
 		"row", p.Unsettled[0].Row.ID(), "unsettled", len(p.Unsettled), "remedy", "end that transaction; see pg_stat_activity")
 }
 
@@ -173,8 +172,7 @@ func (p *Publisher) AwaitSettled(abortCtx context.Context) error {
 		}
 
 		p.WarnLocked()
-		err = p.Conn.Ping(abortCtx)
-		if err != nil {
+		if err := p.Conn.Ping(abortCtx); err != nil {
 			return delivery.Leaving(true, fmt.Errorf("wait for %d published rows that are locked: %w", len(p.Unsettled), err))
 		}
 	}
@@ -185,7 +183,7 @@ func (p *Publisher) AwaitSettled(abortCtx context.Context) error {
 func (p *Publisher) Finish(stopCtx, abortCtx context.Context, err error) error {
 	failed := delivery.IsUnconfirmed(err) || errors.Is(err, errUnverified)
 	if len(p.Unsettled) > 0 && stopCtx.Err() != nil && !failed {
-		p.table.Log.Info("stopping: waiting for rows that are locked", "unsettled", len(p.Unsettled))
+		p.table.Deps.Log.Info("stopping: waiting for rows that are locked", "unsettled", len(p.Unsettled))
 		p.retryAt = time.Now()
 		err = errors.Join(err, p.AwaitSettled(abortCtx))
 	}

@@ -9,7 +9,7 @@ import (
 	"walrelay/checkpoint"
 )
 
-// Awaited lists what ends Host.Await. A channel may be nil.
+// Awaited lists what ends Waiter.Await. A channel may be nil.
 type Awaited struct {
 	Acked, Stop, Also <-chan struct{}
 
@@ -30,7 +30,7 @@ type Waiter interface {
 
 // PolledRows is told what a later stream must know about the rows of a batch.
 type PolledRows interface {
-	// StorePolled receives published rows before they are settled.
+	// StorePolled receives published rows before they are settled, if the session has walrelay_state.
 	StorePolled(context.Context, *pgx.Conn, []checkpoint.Pending) error
 	// PolledRowDeleted is called if the application has deleted a row before it was marked.
 	PolledRowDeleted()

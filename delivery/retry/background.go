@@ -11,7 +11,6 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/statement"
-	"walrelay/postgres/table"
 	"walrelay/sink/topicdelay"
 )
 
@@ -21,7 +20,7 @@ const pendingLimit = 30 * time.Second
 // backgroundRetry implements delivery.BackgroundRetry on a connection of its own, or that of its pooled table.
 type backgroundRetry struct {
 	retrier *Retrier
-	info    table.Info
+	lender  batch.Lender // the session; its connection is not used
 	schema  deadletter.Schema
 	paused  []string
 	fewRows bool // the dead letters exceed one batch only in bytes
@@ -41,11 +40,11 @@ type backgroundRetry struct {
 func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *batch.LockedConn, r *backgroundRetry, topics []string, rows int) (bool, error) {
 	remainder := rt.remainder
 	rt.remainder = false
-	if remainder || !rt.Shared.AllowsBackgroundRetry() || rows <= 1 {
+	if remainder || !rt.deps.DeadLetters.Diversion.AllowsBackgroundRetry(r.lender.Session) || rows <= 1 {
 		return false, nil
 	}
 
-	r.fewRows = rows <= rt.BatchRows
+	r.fewRows = rows <= rt.batches.MaxRows
 	if r.fewRows {
 		fits, err := r.fitsOneBatch(ctx, conn, rows)
 		if err != nil {
@@ -56,15 +55,15 @@ func (rt *Retrier) startBackgroundRetry(ctx context.Context, conn *batch.LockedC
 		}
 	}
 
-	rt.Shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
+	rt.deps.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows,
 		"topics", topicdelay.First(topics), "topic_count", len(topics))
-	rt.Shared.DeadLetters.Diversion.StartBackgroundRetry(r, topics)
+	rt.deps.DeadLetters.Diversion.StartBackgroundRetry(r, topics)
 	return true, nil
 }
 
 // fitsOneBatch reads the first batch, because the stored size of compressed rows says little about their text.
 func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *batch.LockedConn, rows int) (bool, error) {
-	reader, err := batch.NewReader(ctx, conn, r.retrier.selectPublishable(r.info, r.schema))
+	reader, err := batch.NewReader(ctx, conn, r.retrier.selectPublishable(r.lender.Info, r.schema))
 	if err != nil {
 		return false, err
 	}
@@ -79,7 +78,7 @@ func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *batch.LockedCo
 func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.RetryHost) (delivery.RetryStatus, error) {
 	err := r.open(abortCtx, host)
 	if err != nil && r.conn == nil && r.fewRows && abortCtx.Err() == nil {
-		r.retrier.Shared.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
+		r.retrier.deps.Log.Warn("no further connection is available: other topics wait until the dead letters are published", "error", err)
 		r.retrier.remainder = true
 		return delivery.RetryFinished, nil
 	}
@@ -93,14 +92,14 @@ func (r *backgroundRetry) Step(stopCtx, abortCtx context.Context, host delivery.
 	p.AlsoListed = host.Record.Unsettled
 	p.Record.Restore(host.Record)
 
-	before := rt.Shared.Settled.Rows
+	before := rt.batches.Settled.Rows
 	status, err := r.publishBatch(stopCtx, abortCtx)
 	if err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
 	}
 
-	published := rt.Shared.Settled.Rows - before
-	rt.Shared.DeadLetters.SetRows(rt.Shared.DeadLetters.Rows() - int(published))
+	published := rt.batches.Settled.Rows - before
+	rt.deps.DeadLetters.SetRows(rt.deps.DeadLetters.Rows() - int(published))
 
 	r.published += published
 	if status == delivery.RetryFinished {
@@ -122,12 +121,12 @@ func (r *backgroundRetry) open(ctx context.Context, host delivery.RetryHost) err
 	}
 
 	lock := func(ctx context.Context) error { return host.VerifyLock(ctx, conn) }
-	r.conn, err = r.retrier.Batches.Borrow(ctx, conn, lock)
+	r.conn, err = r.retrier.batches.Borrow(ctx, batch.Lender{Session: r.lender.Session, Conn: conn, VerifyLock: lock})
 	if err != nil {
 		return err
 	}
 
-	r.pass, err = r.retrier.newRetryPass(ctx, r.conn, r.info, r.schema)
+	r.pass, err = r.retrier.newRetryPass(ctx, r.conn, r.lender.Info, r.schema)
 	return err
 }
 
@@ -185,7 +184,7 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 		return delivery.RetryWaiting
 	}
 
-	r.retrier.Shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
+	r.retrier.deps.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
 		"possible_cause", "another transaction has locked the rows; see pg_stat_activity")
 	return delivery.RetryFinished
 }
@@ -193,18 +192,11 @@ func (r *backgroundRetry) postpone() delivery.RetryStatus {
 // hasPendingOutboxRows reports whether the outbox row of a dead letter in the batch may be pending.
 // The host could read that row after its dead letter is published, and would queue it again.
 func (r *backgroundRetry) hasPendingOutboxRows(ctx context.Context, b *batch.Batch) (bool, error) {
-	if r.retrier.Configured.AfterPublish == checkpoint.Keep && !r.retrier.Polls() {
+	if r.retrier.deps.Outbox.AfterPublish == checkpoint.Keep && !r.lender.Polls() {
 		return false, nil // such a stream settles no rows, and never reopens a dead letter
 	}
 
-	rows := make([]checkpoint.Pending, 0, b.Len())
-	for i := range b.Len() {
-		if ev := b.Peek(i); ev != nil { // Publish reports errors
-			rows = append(rows, checkpoint.Pending{Row: r.schema.RowOf(ev)})
-		}
-	}
-
-	pending, err := r.pass.pendingOutboxRows(ctx, rows)
+	pending, err := r.pass.pendingOutboxRows(ctx, b.PeekRows(r.schema.RowOf))
 	if postgres.IsLockTimeout(err) {
 		return true, nil
 	}

@@ -11,20 +11,21 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/postgres/table"
 )
 
 // However late the next session starts, it publishes the remainder itself.
 func TestRemainderIsNotRetriedInTheBackground(t *testing.T) {
 	rt := newRetrier(t.Output(), true)
-	rt.Shared.DeadLetters.Diversion.Begin(true)
+	rt.deps.DeadLetters.Diversion.Begin(true)
 	rt.remainder = true
-	if _, err := rt.Shared.Admit(t.Context(), nil, table.Info{}); err != nil {
+	if _, err := delivery.NewMemory(rt.deps).Admit(t.Context(), nil, table.Info{}); err != nil {
 		t.Fatal(err)
 	}
 
 	starts := func() bool {
-		started, err := rt.startBackgroundRetry(t.Context(), nil, &backgroundRetry{retrier: rt}, []string{"t"}, rt.BatchRows+1)
+		started, err := rt.startBackgroundRetry(t.Context(), nil, &backgroundRetry{retrier: rt}, []string{"t"}, rt.batches.MaxRows+1)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -42,7 +43,7 @@ func TestRemainderIsNotRetriedInTheBackground(t *testing.T) {
 func TestBackgroundRetryLogsOnlyAFewTopics(t *testing.T) {
 	var log strings.Builder
 	rt := newRetrier(&log, true)
-	rt.Shared.DeadLetters.Diversion.Begin(true)
+	rt.deps.DeadLetters.Diversion.Begin(true)
 	var topics []string
 	for i := range 5000 {
 		topics = append(topics, "t"+strconv.Itoa(i))
@@ -55,7 +56,7 @@ func TestBackgroundRetryLogsOnlyAFewTopics(t *testing.T) {
 	if want := `topics="[t0 t1 t2 t3 t4 t5 t6 t7 t8 t9]" topic_count=5000`; !strings.Contains(log.String(), want) {
 		t.Errorf("the log lacks %s: %.300s", want, log.String())
 	}
-	if diverted := len(rt.Shared.DeadLetters.Diversion.Topics()); diverted != len(topics) {
+	if diverted := len(rt.deps.DeadLetters.Diversion.Topics()); diverted != len(topics) {
 		t.Errorf("%d topics are diverted, want %d", diverted, len(topics))
 	}
 }
@@ -82,11 +83,11 @@ func TestWhenABackgroundRetryStarts(t *testing.T) {
 		"stream replays polled rows": {canDivert: true, replays: true, rows: 11},
 	} {
 		rt := newRetrier(t.Output(), true)
-		diversion := &rt.Shared.DeadLetters.Diversion
+		diversion := &rt.deps.DeadLetters.Diversion
 		diversion.Begin(c.canDivert)
-		rt.Shared.SetStreamStart(delivery.StreamStart{Replays: c.replays})
+		from := batch.Lender{Session: delivery.Session{Replays: c.replays}}
 
-		started, err := rt.startBackgroundRetry(t.Context(), nil, &backgroundRetry{retrier: rt}, []string{"t"}, c.rows)
+		started, err := rt.startBackgroundRetry(t.Context(), nil, &backgroundRetry{retrier: rt, lender: from}, []string{"t"}, c.rows)
 		if err != nil {
 			t.Fatal(err)
 		}

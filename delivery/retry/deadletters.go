@@ -20,47 +20,47 @@ import (
 )
 
 // Run applies retry and discard requests, publishes the dead letters that they
-// unblock, and loads the blocked keys. Call it once per session, after Shared.Admit and before
-// publishing anything else. lock verifies the advisory lock, and is nil if conn holds it.
+// unblock, and loads the blocked keys. Call it once per session, after Memory.Admit and before
+// publishing anything else.
 //
 // More than one batch of dead letters is left to the session, which publishes them between its rows.
-func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info table.Info, paused []string,
-	lock func(context.Context) error) error {
-	if rt.Shared.DeadLetters.Buffer == nil {
-		return rt.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
+func (rt *Retrier) Run(stopCtx, abortCtx context.Context, from batch.Lender, paused []string) error {
+	deadLetters := rt.deps.DeadLetters
+	if deadLetters.Buffer == nil {
+		return rt.checkUnused(stopCtx, from.Conn, "") // RELAY_ON_POISON=halt
 	}
 
-	store := deadletter.For(rt.Marking)
-	table, why, err := store.ReadSchema(stopCtx, conn, info)
+	store := deadletter.For(rt.batches.Marking)
+	table, why, err := store.ReadSchema(stopCtx, from.Conn, from.Info)
 	if err != nil {
 		return err
 	}
 
-	paused = slices.Concat(paused, rt.Shared.DeadLetters.Diversion.Begin(why == "" && rt.Shared.HasState()))
+	paused = slices.Concat(paused, deadLetters.Diversion.Begin(why == "" && from.Session.HasState))
 	if why != "" {
-		rt.Shared.DeadLetters.Buffer.Disable(why)
-		return rt.checkUnused(stopCtx, conn, why)
+		deadLetters.Buffer.Disable(why)
+		return rt.checkUnused(stopCtx, from.Conn, why)
 	}
 
-	table.Writes.IncludeMarked = rt.Shared.Guarantee.SettlesInOrder() && !rt.Shared.HasState()
-	if rt.Shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
+	table.Writes.IncludeMarked = rt.deps.Guarantee.SettlesInOrder() && !from.Session.HasState
+	if from.Session.LeavingKeep { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
 		table.Writes.Open += " and " + writesql.Synchronous
 	}
 
 	// The buffer is enabled early, so that a rejected retry does not halt the relay.
-	rt.Shared.DeadLetters.Load(table.Writes, settle.BlockedKeys{}, delivery.Known{KeyFormat: table.KeyFormat})
+	deadLetters.Load(table.Writes, settle.BlockedKeys{}, delivery.Known{KeyFormat: table.KeyFormat})
 
 	if !table.HasRows {
-		rt.Shared.DeadLetters.SetRows(0)
+		deadLetters.SetRows(0)
 		return nil
 	}
 
-	locked, err := rt.Batches.Borrow(stopCtx, conn, lock)
+	locked, err := rt.batches.Borrow(stopCtx, from)
 	if err != nil {
 		return fmt.Errorf("retry dead letters: %w", err)
 	}
 
-	if err := rt.publishDeadLetters(stopCtx, abortCtx, locked, info, table, paused); err != nil {
+	if err := rt.publishDeadLetters(stopCtx, abortCtx, from, locked, table, paused); err != nil {
 		return fmt.Errorf("retry dead letters: %w", err)
 	}
 
@@ -70,11 +70,11 @@ func (rt *Retrier) Run(stopCtx, abortCtx context.Context, conn *pgx.Conn, info t
 // survey counts the dead letters. Between its ranges, it keeps the advisory lock and gives other pooled tables their turn.
 func (rt *Retrier) survey(ctx context.Context, locked *batch.LockedConn, table deadletter.Schema) (deadletter.Survey, error) {
 	yielded := time.Now()
-	return deadletter.For(rt.Marking).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
+	return deadletter.For(rt.batches.Marking).Survey(ctx, locked.Conn, table, func(ctx context.Context) error {
 		if time.Since(yielded) < maxSurveyTurn {
 			return nil
 		}
-		if err := rt.Waiter.Wait(ctx, 0); err != nil {
+		if err := rt.batches.Waiter.Wait(ctx, 0); err != nil {
 			return err
 		}
 		yielded = time.Now()
@@ -86,8 +86,8 @@ const maxSurveyTurn = 100 * time.Millisecond
 
 // loadDeadLetters reads what a session must know about the dead letters before it reads rows.
 func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn, table deadletter.Schema) error {
-	store := deadletter.For(rt.Marking)
-	deadLetters := rt.Shared.DeadLetters
+	store := deadletter.For(rt.batches.Marking)
+	deadLetters := rt.deps.DeadLetters
 	survey, err := rt.survey(ctx, locked, table)
 	if err != nil {
 		return err
@@ -114,8 +114,8 @@ func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn
 			return err
 		}
 		if unknown > 0 {
-			rt.Shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
-				"remedy", "find it with "+rt.Marking.Command("dead-letter list")+", correct the row, then run "+rt.Marking.Command("dead-letter retry"))
+			rt.deps.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
+				"remedy", "find it with "+rt.batches.Marking.Command("dead-letter list")+", correct the row, then run "+rt.batches.Marking.Command("dead-letter retry"))
 		}
 	}
 
@@ -128,34 +128,30 @@ func (rt *Retrier) loadDeadLetters(ctx context.Context, locked *batch.LockedConn
 // A row stays pending if it was locked when it got its dead letter, and a later session may be able to publish it.
 // Skipping it instead would lose an event that its writer has corrected and sent again.
 func (rt *Retrier) Complete(ctx context.Context, conn *pgx.Conn, info table.Info, rows []checkpoint.Pending) error {
-	deadLetters := rt.Shared.DeadLetters
+	deadLetters := rt.deps.DeadLetters
 	if !deadLetters.HasUnblocking() {
 		return nil
 	}
 
 	published := deadLetters.TakeUnblocking(rows)
 	deadLetters.SetRows(deadLetters.Rows() - len(published))
-	return deadletter.For(rt.Marking).MarkPublished(ctx, conn, info, published)
+	return deadletter.For(rt.batches.Marking).MarkPublished(ctx, conn, info, published)
 }
 
 // checkUnused refuses to run without the dead-letter table while dead letters wait there.
 func (rt *Retrier) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
-	if rt.Shared.Outbox.Temporary {
-		return nil // a temporary table has no dead letters
-	}
-
-	warning, err := deadletter.For(rt.Marking).CheckUnused(ctx, conn, why)
-	if warning != "" && !rt.warnedUnreadable {
-		rt.warnedUnreadable = true
-		rt.Shared.Log.Warn(warning, "remedy", "apply the output of "+rt.Marking.Command("migrate role")+", "+table.RoleNameAdvice)
+	warning, err := rt.deps.UnusedDeadLetters.CheckUnused(ctx, conn, why)
+	if warning != "" && rt.logged.First("unreadable") {
+		rt.deps.Log.Warn(warning, "remedy", "apply the output of "+rt.batches.Marking.Command("migrate role")+", "+table.RoleNameAdvice)
 	}
 	return err
 }
 
-func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked *batch.LockedConn, info table.Info, table deadletter.Schema,
+func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, from batch.Lender, locked *batch.LockedConn, table deadletter.Schema,
 	paused []string) error {
-	store := deadletter.For(rt.Configured)
-	conn := locked.Conn
+	store := deadletter.For(rt.deps.Outbox)
+	conn := from.Conn
+	info := from.Info
 	survey, err := rt.survey(stopCtx, locked, table)
 	if err != nil {
 		return err
@@ -164,7 +160,7 @@ func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked 
 	if err := rt.purge(stopCtx, locked, info, table, survey); err != nil {
 		return err
 	}
-	if err := rt.applyDiscards(stopCtx, conn, info, table, survey); err != nil {
+	if err := rt.applyDiscards(stopCtx, from, table, survey); err != nil {
 		return err
 	}
 	if err := store.RepairAfterMove(stopCtx, conn, info, survey); err != nil {
@@ -177,12 +173,12 @@ func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked 
 		return err
 	}
 
-	topics, rows, err := store.Publishable(stopCtx, conn, table, survey, rt.Shared.DeadLetters.Buffer.BlocksKeys(), paused)
+	topics, rows, err := store.Publishable(stopCtx, conn, table, survey, rt.deps.DeadLetters.Buffer.BlocksKeys(), paused)
 	if err != nil {
 		return err
 	}
 
-	background := &backgroundRetry{retrier: rt, info: info, schema: table, paused: paused, began: time.Now()}
+	background := &backgroundRetry{retrier: rt, lender: from, schema: table, paused: paused, began: time.Now()}
 	started, err := rt.startBackgroundRetry(abortCtx, locked, background, topics, rows)
 	if err != nil {
 		return err
@@ -192,7 +188,7 @@ func (rt *Retrier) publishDeadLetters(stopCtx, abortCtx context.Context, locked 
 	}
 
 	if rows == 0 && survey.Count(deadletter.RetryRequests) == 0 {
-		rt.Shared.Publisher.Revalidate()
+		rt.deps.Publisher.Revalidate()
 		return nil // a retry pass would read all blocked and paused rows in one statement
 	}
 
@@ -207,12 +203,12 @@ func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *batch
 		return err
 	}
 
-	r.publisher.AlsoListed = rt.Shared.Leadership.Carried()
+	r.publisher.AlsoListed = rt.carried.Rows()
 
 	// With RELAY_AFTER_PUBLISH=keep, only polling and a handover settle outbox rows.
-	r.adoptsRows = rt.Shared.Guarantee.Transactional() && (rt.Configured.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || rt.Shared.Copying())
+	r.adoptsRows = rt.deps.Guarantee.Transactional() && (rt.deps.Outbox.AfterPublish != checkpoint.Keep || locked.VerifyLock == nil || locked.Session.Copying)
 	began := time.Now()
-	published := rt.Shared.Settled.Rows
+	published := rt.batches.Settled.Rows
 
 	filter := batch.ArrayLiteral(paused)
 	for more := true; more; {
@@ -228,36 +224,22 @@ func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *batch
 		return err
 	}
 
-	rt.logPublished(rt.Shared.Settled.Rows-published, began)
+	rt.logPublished(rt.batches.Settled.Rows-published, began)
 	return nil
-}
-
-// advance publishes the next batch of runRetryPass, and reports whether another may follow.
-func (r *retryPass) advance(stopCtx, abortCtx context.Context, survey deadletter.Survey, paused []byte) (more bool, err error) {
-	rt := r.retrier
-	b, err := rt.Batches.PublishNext(stopCtx, abortCtx, r.publisher, paused)
-	if err := r.finishBatch(abortCtx, err); err != nil {
-		return false, err
-	}
-
-	if b == nil {
-		return deadletter.For(rt.Marking).Postpone(abortCtx, r.publisher.Conn.Conn, r.schema, survey, string(paused))
-	}
-	return true, rt.Batches.YieldToPause(abortCtx, r.publisher, b)
 }
 
 func (rt *Retrier) logPublished(rows uint64, began time.Time) {
 	if rows > 0 {
-		rt.Shared.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
+		rt.deps.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
 	}
 }
 
 // selectDeadLetters selects the dead letters that meet a condition, oldest first.
 func (rt *Retrier) selectDeadLetters(info table.Info, schema *deadletter.Schema, where string) batch.Query {
-	from := rt.Marking.Table.DeadLetters()
+	from := rt.batches.Marking.Table.DeadLetters()
 	return batch.Query{
 		Table: from, Keys: schema.Keys, Order: []string{deadletter.OrderColumn}, Where: where,
 		FingerprintSQL: "to_regclass(" + postgres.Literal(from.SQL()) + ")::oid::text", Fingerprint: strconv.FormatUint(uint64(schema.OID), 10),
-		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(rt.Shared.RowLimit),
+		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: info.Definition.Zone, Projection: schema.Projection(rt.deps.RowLimit),
 	}
 }

@@ -22,7 +22,9 @@ import (
 type retryPass struct {
 	*settle.Settler
 	publisher *batch.Publisher
-	retrier   *Retrier
+	deps      *delivery.Deps
+	marking   *table.Outbox
+	carried   *delivery.Carried
 	info      table.Info
 	schema    deadletter.Schema
 
@@ -35,7 +37,7 @@ type retryPass struct {
 
 // selectPublishable selects the dead letters that are ready to be published.
 func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) batch.Query {
-	where := deadletter.For(rt.Configured).PublishableSQL(schema, rt.Shared.DeadLetters.Buffer.BlocksKeys())
+	where := deadletter.For(rt.deps.Outbox).PublishableSQL(schema, rt.deps.DeadLetters.Buffer.BlocksKeys())
 	q := rt.selectDeadLetters(info, schema.ForPublishing(), where)
 	q.Check = schema.CheckComplete
 	return q
@@ -43,15 +45,28 @@ func (rt *Retrier) selectPublishable(info table.Info, schema deadletter.Schema) 
 
 // newRetryPass prepares a publisher whose filter is the paused topics.
 func (rt *Retrier) newRetryPass(ctx context.Context, conn *batch.LockedConn, info table.Info, schema deadletter.Schema) (r *retryPass, err error) {
-	store := deadletter.For(rt.Configured)
-	r = &retryPass{Settler: store.NewSettler(conn.Conn, info, schema), retrier: rt, info: info, schema: schema}
-	r.publisher, err = batch.NewPublisher(ctx, conn, rt.selectPublishable(info, schema), r, r, rt.Record)
+	store := deadletter.For(rt.deps.Outbox)
+	r = &retryPass{Settler: store.NewSettler(conn.Conn, info, schema), deps: rt.deps, marking: rt.batches.Marking, carried: rt.carried, info: info, schema: schema}
+	r.publisher, err = batch.NewPublisher(ctx, conn, rt.selectPublishable(info, schema), r, r)
 	if err != nil {
 		return nil, err
 	}
 
-	rt.Shared.Publisher.Revalidate()
+	rt.deps.Publisher.Revalidate()
 	return r, nil
+}
+
+// advance publishes the next batch of runRetryPass, and reports whether another may follow.
+func (r *retryPass) advance(stopCtx, abortCtx context.Context, survey deadletter.Survey, paused []byte) (more bool, err error) {
+	b, err := r.publisher.PublishNext(stopCtx, abortCtx, paused)
+	if err := r.finishBatch(abortCtx, err); err != nil {
+		return false, err
+	}
+
+	if b == nil {
+		return deadletter.For(r.marking).Postpone(abortCtx, r.publisher.Conn.Conn, r.schema, survey, string(paused))
+	}
+	return true, r.publisher.YieldToPause(abortCtx, b)
 }
 
 func (r *retryPass) Begin(b *batch.Batch) {
@@ -60,18 +75,18 @@ func (r *retryPass) Begin(b *batch.Batch) {
 		_ = r.Reject(b, ev, row, token, why) // always nil
 		return func(later *outbox.Event, _ uint64) bool { return !r.Admit(b, later, checkpoint.Row{}) }
 	}
-	b.Window.EnableResend(delivery.ResendOptions{CheckLease: r.retrier.Shared.Lease.Check, Withdraw: withdraw})
+	b.Window.EnableResend(delivery.ResendOptions{CheckLease: r.deps.Lease.Check, Withdraw: withdraw})
 }
 
 func (r *retryPass) Identify(ev *outbox.Event) checkpoint.Row { return r.schema.RowOf(ev) }
 
 func (r *retryPass) Admit(_ *batch.Batch, ev *outbox.Event, _ checkpoint.Row) bool {
-	deadLetters := r.retrier.Shared.DeadLetters
+	deadLetters := r.deps.DeadLetters
 	return r.blocked.Len() == 0 || !r.blocked.Blocks(deadLetters.Topic(ev), deadLetters.Key(ev), outbox.Position{})
 }
 
 func (r *retryPass) Reject(b *batch.Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
-	deadLetters := r.retrier.Shared.DeadLetters
+	deadLetters := r.deps.DeadLetters
 	cause := delivery.CauseOf(why)
 	topic := deadLetters.Topic(ev)
 	cause.Topic = cmp.Or(cause.Topic, topic)
@@ -102,13 +117,13 @@ func (r *retryPass) Settle(ctx context.Context, deadLetters []checkpoint.Pending
 	}
 
 	pending, err := r.pendingOutboxRows(ctx, deadLetters)
-	r.publisher.AlsoListed = r.retrier.Shared.Leadership.CarryAlso(pending)
+	r.publisher.AlsoListed = r.carried.Add(pending)
 	return outcomes, err
 }
 
 // pendingOutboxRows returns the pending outbox rows of the dead letters.
 func (r *retryPass) pendingOutboxRows(ctx context.Context, deadLetters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
-	o := r.retrier.Marking
+	o := r.marking
 	keys := r.info.Model.Keys
 	generation := r.info.IDGeneration.Value
 
@@ -151,23 +166,22 @@ func (r *retryPass) recordFailures(ctx context.Context) error {
 		return nil
 	}
 
-	rt := r.retrier
 	var last *deadletter.Failure // the last poison row
 	poison := 0
 	for i, f := range r.failed {
-		rt.Shared.DeadLetters.Buffer.MarkRejected(f.Row, nil)
+		r.deps.DeadLetters.Buffer.MarkRejected(f.Row, nil)
 		if f.Cause.Reason == settle.Poison {
 			last = &r.failed[i]
 			poison++
 		}
 	}
 
-	if err := deadletter.For(rt.Marking).RecordFailures(ctx, r.publisher.Conn.Conn, r.schema, r.failed); err != nil {
+	if err := deadletter.For(r.marking).RecordFailures(ctx, r.publisher.Conn.Conn, r.schema, r.failed); err != nil {
 		return err
 	}
 
 	if last != nil {
-		rt.Shared.Log.Warn("dead letters still cannot be published", "rows", poison, "row", last.Row.ID(), "event_id", last.Row.Event(), "error", last.Err)
+		r.deps.Log.Warn("dead letters still cannot be published", "rows", poison, "row", last.Row.ID(), "event_id", last.Row.Event(), "error", last.Err)
 	}
 
 	r.failed = r.failed[:0]

@@ -27,7 +27,7 @@ func TestRejectedRetryBlocksTheRestOfItsBatch(t *testing.T) {
 		"unread key, another topic": {blocksKeys: true, keyUnread: true, later: event("u", "b"), admitted: true},
 		"keys are not blocked":      {later: event("t", "a"), admitted: true},
 	} {
-		pass := &retryPass{retrier: newRetrier(t.Output(), c.blocksKeys)}
+		pass := &retryPass{deps: newRetrier(t.Output(), c.blocksKeys).deps}
 		tracker := checkpoint.NewTracker(checkpoint.Options{Rows: 1})
 		if err := tracker.Open(0, 0); err != nil {
 			t.Fatal(err)

@@ -15,7 +15,7 @@ const purgeRetryDelay = time.Hour
 // purge deletes expired dead letters. Unlike the other steps of a session's start, it protects neither delivery nor
 // order, so its failure is only logged. It returns an error if the session cannot continue.
 func (rt *Retrier) purge(ctx context.Context, locked *batch.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	store := deadletter.For(rt.Configured)
+	store := deadletter.For(rt.deps.Outbox)
 	return survey.Each(ctx, survey.With(deadletter.ExpiredRows), func(r deadletter.Range) error {
 		if time.Now().Before(rt.nextPurge) {
 			return nil
@@ -26,7 +26,7 @@ func (rt *Retrier) purge(ctx context.Context, locked *batch.LockedConn, info tab
 		}
 
 		rt.nextPurge = time.Now().Add(purgeRetryDelay)
-		rt.Shared.Log.Warn("completed dead letters could not be deleted: publishing continues", "error", err, "retry_after", purgeRetryDelay)
+		rt.deps.Log.Warn("completed dead letters could not be deleted: publishing continues", "error", err, "retry_after", purgeRetryDelay)
 		return locked.Ping(ctx)
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/delivery"
+	"walrelay/delivery/batch"
 	"walrelay/outbox"
 	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
@@ -15,9 +16,11 @@ import (
 // newRetrier returns a Retrier with batches of 10 rows and no source.
 func newRetrier(logTo io.Writer, blocksKeys bool) *Retrier {
 	log := slog.New(slog.NewTextHandler(logTo, nil))
-	deadLetters := delivery.NewDeadLetters(prometheus.NewRegistry(), log, settle.NewDeadLetterBuffer(blocksKeys), byAggregate{})
-	shared := &delivery.Shared{DeadLetters: deadLetters, Log: log, Tables: delivery.NoTables{}, Guarantee: delivery.AtLeastOnce{}}
-	return New(Options{Shared: shared, BatchRows: 10, Configured: new(table.Outbox), Marking: new(table.Outbox)})
+	deadLetters := delivery.NewDeadLetters(delivery.DeadLetterOptions{
+		Buffer: settle.NewDeadLetterBuffer(blocksKeys), Router: byAggregate{}, Registry: prometheus.NewRegistry(), Log: log,
+	})
+	deps := &delivery.Deps{Outbox: new(table.Outbox), DeadLetters: deadLetters, Log: log, Tables: delivery.NoTables{}, Guarantee: delivery.AtLeastOnce{}}
+	return New(&batch.Table{Deps: deps, MaxRows: 10, Marking: new(table.Outbox)}, new(delivery.Carried))
 }
 
 // byAggregate takes the topic from the aggregate type, and the key from the aggregate id.

@@ -20,9 +20,9 @@ const minRoutedRows = 1000
 // routeDeadLetters passes the waiting dead letters through the router, and stores their topics and keys
 // where these differ. It skips those that this relay has routed before, unless they have changed.
 func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *batch.LockedConn, info table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
-	store := deadletter.For(rt.Marking)
+	store := deadletter.For(rt.batches.Marking)
 	routing := schema.ForRouting()
-	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, rt.Shared.Leadership.Routed())
+	horizon, since, err := store.NextHorizon(ctx, conn.Conn, info, schema, rt.carried.Routed())
 	if err != nil {
 		return err
 	}
@@ -43,13 +43,13 @@ func (rt *Retrier) routeDeadLetters(ctx context.Context, conn *batch.LockedConn,
 		return err
 	}
 
-	rt.Shared.Leadership.SetRouted(horizon)
+	rt.carried.SetRouted(horizon)
 	return nil
 }
 
 // routeRange routes the dead letters of a range that have changed since a transaction.
 func (rt *Retrier) routeRange(ctx context.Context, reader *batch.Reader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
-	store := deadletter.For(rt.Marking)
+	store := deadletter.For(rt.batches.Marking)
 	conn := reader.Conn
 	for last := r.First - 1; last < r.Last; {
 		b, err := reader.Read(ctx, fmt.Appendf(nil, "{%d,%d,%d}", last, since, r.Last))
@@ -74,7 +74,7 @@ func (rt *Retrier) routeRange(ctx context.Context, reader *batch.Reader, routing
 		if err := store.UpdateRoutes(ctx, conn.Conn, routes); err != nil {
 			return err
 		}
-		if err := rt.Waiter.Wait(ctx, 0); err != nil {
+		if err := rt.batches.Waiter.Wait(ctx, 0); err != nil {
 			return err
 		}
 	}
@@ -84,7 +84,7 @@ func (rt *Retrier) routeRange(ctx context.Context, reader *batch.Reader, routing
 // changedRoutes returns the routes of a batch that differ from the stored ones, and the number of its
 // last dead letter.
 func (rt *Retrier) changedRoutes(b *batch.Batch, routing *deadletter.Schema) (routes []deadletter.Route, last int64, err error) {
-	deadLetters := rt.Shared.DeadLetters
+	deadLetters := rt.deps.DeadLetters
 	moved := 0
 	for i := range b.Len() {
 		ev, fault, err := b.Event(i)
@@ -99,7 +99,7 @@ func (rt *Retrier) changedRoutes(b *batch.Batch, routing *deadletter.Schema) (ro
 
 		last = stored.DeadLetter
 		now := deadletter.Route{DeadLetter: last, Topic: deadLetters.Topic(ev), Key: bytes.Clone(deadLetters.Key(ev)), KeyUnknown: ev.KeyUnread}
-		if !rt.Marking.Shard.Whole() { // the stored key determines the shard, and stays
+		if !rt.batches.Marking.Shard.Whole() { // the stored key determines the shard, and stays
 			if now.Key != nil && !now.SameKey(stored) {
 				moved++
 			}
@@ -114,7 +114,7 @@ func (rt *Retrier) changedRoutes(b *batch.Batch, routing *deadletter.Schema) (ro
 	}
 
 	if moved > 0 {
-		rt.Shared.Log.Warn("the record keys of dead letters have changed, but they stay in their shard: newer events with their new keys can overtake them",
+		rt.deps.Log.Warn("the record keys of dead letters have changed, but they stay in their shard: newer events with their new keys can overtake them",
 			"rows", moved)
 	}
 

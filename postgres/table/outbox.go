@@ -30,9 +30,6 @@ type Outbox struct {
 	// AfterPublish needs, such as a privilege or a column for marking.
 	ReadOnly bool
 
-	// Temporary is set for the table of walrelay compare, which has no state and no dead letters.
-	Temporary bool
-
 	MinRangeRows int // see settle.Target; 0 selects the default
 
 	Names StreamNames // resolved by Describe; the publication's row filter applies in every mode

@@ -55,7 +55,7 @@ type Options struct {
 	Trace        delivery.Trace // optional
 	SettleRows   int            // rows per UPDATE or DELETE in WAL mode; 0 selects the default
 	MinRangeRows int            // see settle.Target; 0 selects the default
-	Temporary    bool           // the table is temporary: use no state table and no dead letters
+	NoOwnTables  bool           // use neither walrelay_state nor a dead-letter table
 }
 
 // IsTableRemoved calls TableRemoved, if it is set.

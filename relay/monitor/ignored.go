@@ -155,12 +155,12 @@ func (smp *sampler) checkNewest(ctx context.Context, info *table.Info, before Pr
 		return nil
 	}
 
-	smp.shared.CountIgnored(rows, &info.Model)
-	smp.shared.KeepIgnored(newest.UnsentSince(reference, margin))
+	smp.ignoredRows.Count(rows, &info.Model)
+	smp.ignoredRows.Keep(newest.UnsentSince(reference, margin))
 	if !smp.readable.state {
 		return nil
 	}
-	return smp.shared.StoreIgnored(ctx, smp.conn, *info)
+	return smp.ignoredRows.Store(ctx, smp.conn, *info)
 }
 
 // warnOfZeroTime logs once that the newest rows include one with a zero time. That needs no comparison, so it also

@@ -40,7 +40,7 @@ type Target struct {
 	Pool        *postgres.Pool // lends a connection for each sample; nil keeps one open
 	Pooled      func() int     // the number of tables in its pool; nil if it is in none
 
-	Shared *delivery.Shared // is told of the ignored rows that a sample finds; Peek needs none
+	Ignored *delivery.IgnoredRows // is told of those that a sample finds; Peek needs none
 }
 
 // Relay is the monitored relay. Its methods must be safe for concurrent use and must not block.
@@ -79,7 +79,7 @@ func (m *Monitor) snapshot() Snapshot {
 }
 
 func (t *Target) newSampler(snapshot func() Snapshot) *sampler {
-	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, shared: t.Shared, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}
+	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, ignoredRows: t.Ignored, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}
 }
 
 // Run samples the relay and PostgreSQL until ctx is cancelled.

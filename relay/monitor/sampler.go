@@ -25,7 +25,7 @@ type sampler struct {
 	outbox      table.Outbox
 	slots       *slot.Manager
 	snapshot    func() Snapshot
-	shared      *delivery.Shared
+	ignoredRows *delivery.IgnoredRows
 	pooled      bool
 	pollingOnly bool
 	peeking     bool // it takes at most two samples

@@ -47,7 +47,7 @@ func (s *Start) Adopt(ctx context.Context, timeline int32) (o Origin, watcher *W
 	if err != nil {
 		return o, nil, err
 	}
-	if s.shared.HasState() && s.record.Slot == s.outbox.Names.Slot() {
+	if s.session.HasState && s.record.Slot == s.outbox.Names.Slot() {
 		o.Recorded = s.record.Confirmed
 	}
 
@@ -55,7 +55,7 @@ func (s *Start) Adopt(ctx context.Context, timeline int32) (o Origin, watcher *W
 	s.warnAfterFailover(timeline)
 	s.record.Timeline = timeline
 
-	watcher = &Watcher{lifecycle: s.lifecycle, info: s.info, record: s.record, gap: s.gap}
+	watcher = &Watcher{lifecycle: s.lifecycle, session: s.session, info: s.info, record: s.record, gap: s.gap}
 	if err := watcher.Record(ctx, s.sql, s.confirmed); err != nil {
 		return o, nil, err
 	}
@@ -97,7 +97,7 @@ func (s *Start) queryConfirmed(ctx context.Context, conn *pgconn.PgConn) (confir
 // gap, because the slot of an idle relay is always slightly past its record; see SlotRecord.Limit.
 func (s *Start) warnAfterFailover(timeline int32) {
 	last := s.record.Timeline
-	if !s.shared.HasState() {
+	if !s.session.HasState {
 		last = cmp.Or(s.lifecycle.last.record.Timeline, 1)
 	}
 	if last == 0 || last == timeline || s.confirmed <= s.record.Confirmed {

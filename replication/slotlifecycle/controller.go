@@ -24,8 +24,10 @@ import (
 
 // Options configure a Controller.
 type Options struct {
-	Shared       *delivery.Shared
-	Names        *slot.Names // the same as Shared.Outbox.Names
+	Deps         *delivery.Deps
+	Leadership   *delivery.Leadership
+	Latest       *delivery.LatestAdmission
+	Names        *slot.Names // the same as Deps.Outbox.Names
 	ExistingRows ExistingRows
 	Registry     prometheus.Registerer
 	TableRemoved func() bool // may be nil
@@ -48,7 +50,8 @@ type ExistingRows interface {
 // relay to be the leader, unless they take the advisory lock themselves.
 type Controller struct {
 	outbox       *table.Outbox
-	shared       *delivery.Shared
+	deps         *delivery.Deps
+	latest       *delivery.LatestAdmission // for what also runs outside sessions
 	tableRemoved func() bool
 	log          *slog.Logger
 	slots        *slot.Manager
@@ -109,7 +112,7 @@ type lastStream struct {
 // New returns a Controller and registers its metrics. It opens no connection.
 func New(o Options) *Controller {
 	ctl := &Controller{
-		outbox: o.Shared.Outbox, shared: o.Shared, log: o.Shared.Log, stateTable: state.For(o.Shared.Outbox),
+		outbox: o.Deps.Outbox, deps: o.Deps, latest: o.Latest, log: o.Deps.Log, stateTable: state.For(o.Deps.Outbox),
 		tableRemoved: o.TableRemoved, existingRows: o.ExistingRows, mayPoll: o.MayPoll, gaps: newGapCounter(o.Registry),
 	}
 	ctl.slots = &slot.Manager{
@@ -117,8 +120,7 @@ func New(o Options) *Controller {
 		Shows: ctl.shows, OnClock: func(before, server, after time.Time) { ctl.clock.Observe(ctl.log, before, server, after) },
 	}
 
-	ctl.polled.shared = ctl.shared
-	ctl.polled.stateTable = ctl.stateTable
+	ctl.polled = Polled{deps: o.Deps, leadership: o.Leadership, stateTable: ctl.stateTable}
 	ctl.lastStatus.Store(new(slot.Status))
 	return ctl
 }
@@ -148,7 +150,7 @@ func (ctl *Controller) Streamed() bool { return ctl.last.streamed }
 func (ctl *Controller) ForgetStream() { ctl.last.streamed = false }
 
 func (ctl *Controller) shows() state.Shows {
-	return state.TableShows(ctl.outbox.AfterPublish, ctl.shared.LeavingKeep(), ctl.deletedAt.Load() != 0)
+	return state.TableShows(ctl.outbox.AfterPublish, ctl.latest.LeavingKeep(), ctl.deletedAt.Load() != 0)
 }
 
 // settles reports whether the table shows which of its rows are published, even if the slot is lost.

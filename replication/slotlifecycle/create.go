@@ -76,14 +76,14 @@ func (s *Start) createAndStream(ctx context.Context, status slot.Status) error {
 	}
 
 	s.lifecycle.setup.creatingAt = 0
-	if s.needsCompleteSlot() && s.shared.HasState() {
+	if s.needsCompleteSlot() && s.session.HasState {
 		s.lifecycle.setup.creatingAt = status.Current
 	}
 
 	if err := s.lifecycle.createSlot(ctx, s.sql, s.repl, s.info, s.checkNewSlot); err != nil {
 		return err
 	}
-	if !s.shared.HasState() {
+	if !s.session.HasState {
 		return nil
 	}
 
@@ -158,7 +158,7 @@ func (s *Start) countPending(ctx context.Context, conn *pgconn.PgConn) (int, err
 
 // pendingRowsError returns the error for n pending rows that a new slot would not stream.
 func (s *Start) pendingRowsError(n int) error {
-	if s.shared.HasState() && (s.lifecycle.settles() || s.info.HasPublishedAt) {
+	if s.session.HasState && (s.lifecycle.settles() || s.info.HasPublishedAt) {
 		return ErrNeedsPolling
 	}
 
@@ -170,7 +170,7 @@ func (s *Start) pendingRowsError(n int) error {
 
 	remedy := settle + "then start walrelay again"
 	switch migrate := "run " + s.outbox.Command("migrate up"); {
-	case s.shared.Outbox.Temporary:
+	case !s.session.HasState && !s.session.LacksState(): // the relay would not use the tables of a migration
 	case s.lifecycle.settles():
 		remedy = migrate + ", which lets a relay publish them first unless it has RELAY_EXISTING_ROWS=skip; or " + remedy
 	default: // the next relay takes this for a first start, at which it skips existing rows by default

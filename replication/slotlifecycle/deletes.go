@@ -79,7 +79,7 @@ func (ctl *Controller) storeDeletes(ctx context.Context, sql *pgx.Conn, info tab
 // StoreDeletes stores the first observed delete at once. Record would do so only when the slot can
 // advance, which one unacknowledged event prevents.
 func (w *Watcher) StoreDeletes(ctx context.Context, conn *pgx.Conn) error {
-	if w.record.DeletedAt != 0 || w.lifecycle.deletedAt.Load() == 0 || !w.lifecycle.shared.HasState() {
+	if w.record.DeletedAt != 0 || w.lifecycle.deletedAt.Load() == 0 || !w.session.HasState {
 		return nil
 	}
 	return w.Record(ctx, conn, w.record.Confirmed)

@@ -76,7 +76,7 @@ func TestUndecodableWALIsSkippedOnlyIfTheTableHasItsEvents(t *testing.T) {
 			started, _, err := postgres.StartTimeAndLSN(ctx, r.sql)
 			must(t, err)
 			r.Skip(&Undecodable{Gap: state.Gap{Cause: state.CauseEncoding, To: w.Current}, ServerStarted: started, Err: io.EOF})
-			x := &Start{lifecycle: r.Controller, outbox: r.outbox, shared: r.shared, log: r.log, sql: r.sql, info: r.info}
+			x := &Start{lifecycle: r.Controller, outbox: r.outbox, session: withState, log: r.log, sql: r.sql, info: r.info}
 			must(t, x.skipUndecodable(ctx, w))
 			if after, _ := r.server.Slot(slotName); after.ConfirmedFlushLSN > w.ConfirmedFlush != (deletedAt == 0) {
 				t.Errorf("with DeletedAt=%d, the slot went from %v to %v", deletedAt, w.ConfirmedFlush, after.ConfirmedFlushLSN)

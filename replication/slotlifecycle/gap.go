@@ -34,7 +34,7 @@ func newGapCounter(reg prometheus.Registerer) *prometheus.CounterVec {
 // WAL is the only copy of the events. It returns the new state of the slot.
 func (s *Start) checkContinuity(ctx context.Context, status slot.Status) (_ slot.Status, err error) {
 	s.lifecycle.observePublication(status)
-	if !s.shared.HasState() {
+	if !s.session.HasState {
 		s.record.Publication = s.lifecycle.last.record.Publication
 		s.record.Verified = s.lifecycle.last.record.Verified
 
@@ -121,7 +121,7 @@ func (ctl *Controller) detectGap(ctx context.Context, conn *pgx.Conn, info table
 // openGap reports a WAL gap and stores it as open until streaming resumes. It merges it with a
 // stored gap that is still open. Without walrelay_state it only reports the gap, and Open is false.
 func (ctl *Controller) openGap(ctx context.Context, conn *pgx.Conn, info table.Info, g state.Gap) (state.Gap, error) {
-	if !ctl.shared.HasState() {
+	if !ctl.latest.MayHaveState() {
 		return ctl.reportGap(g), nil
 	}
 

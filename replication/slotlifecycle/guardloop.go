@@ -74,7 +74,7 @@ func (g *Guard) Run(ctx context.Context) error {
 
 func (g *Guard) due() bool {
 	ctl := g.lifecycle
-	if !ctl.mayPoll && !ctl.WALOnly() || !ctl.shared.HasState() || time.Now().Before(g.next) {
+	if !ctl.mayPoll && !ctl.WALOnly() || !ctl.latest.MayHaveState() || time.Now().Before(g.next) {
 		return false
 	}
 	return g.leads == nil || !g.noSlot && g.leads()
@@ -84,7 +84,7 @@ func (g *Guard) check(ctx context.Context) {
 	ctl := g.lifecycle
 	remains := true
 	var err error
-	if g.leads == nil && ctl.shared.Guarantee.Transactional() { // exactly-once holds no advisory lock between sessions
+	if g.leads == nil && ctl.deps.Guarantee.Transactional() { // exactly-once holds no advisory lock between sessions
 		err = ctl.guardIfNoLeader(ctx)
 	} else {
 		remains, err = ctl.guard(ctx)
@@ -145,7 +145,7 @@ func (ctl *Controller) ifNoLeader(ctx context.Context, sql *pgx.Conn, info table
 	if acquired, err := lock.TryAcquire(ctx); !acquired {
 		return err
 	}
-	return ctl.shared.Lease.Hold(ctx, lock, leader.PingInterval, f)
+	return ctl.deps.Lease.Hold(ctx, lock, leader.PingInterval, f)
 }
 
 func (ctl *Controller) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, status slot.Status) (created bool, err error) {

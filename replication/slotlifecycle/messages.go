@@ -31,8 +31,8 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 		o.Initial[c.Name] = decoder.InitialValue{Text: c.Initial, Unknown: c.Computed}
 	}
 
-	o.MaxBytes = s.shared.RowLimit
-	if !s.shared.HasState() {
+	o.MaxBytes = s.lifecycle.deps.RowLimit
+	if !s.session.HasState {
 		s.log.Warn("outbox_emit refuses every event without walrelay_state", "remedy", "run "+s.outbox.Command("migrate up"))
 		return o, nil
 	}
@@ -42,7 +42,7 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 		return o, err
 	}
 
-	next := stored.WithColumns(s.info.TableOID, names).WithStream(s.outbox.MessagePrefix, s.outbox.Names.Slot(), s.shared.RowLimit)
+	next := stored.WithColumns(s.info.TableOID, names).WithStream(s.outbox.MessagePrefix, s.outbox.Names.Slot(), s.lifecycle.deps.RowLimit)
 	o.Former = next.Former
 	o.MaxBytes = next.MaxBytes
 

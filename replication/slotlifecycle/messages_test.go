@@ -18,6 +18,7 @@ import (
 	"walrelay/delivery"
 	"walrelay/outbox"
 	"walrelay/postgres"
+	"walrelay/postgres/leader"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
@@ -30,10 +31,13 @@ const slotName = "walrelay"
 // rig is a Controller on a fake server that has walrelay_state.
 type rig struct {
 	*Controller
+	memory *delivery.Memory // its Admit is that of leavingKeep
 	server *pgfake.Server
 	sql    *pgx.Conn
 	info   table.Info
 }
+
+var withState = delivery.Session{Admission: delivery.Admission{HasState: true}}
 
 // noRows is the policy for an empty table.
 type noRows struct{}
@@ -78,8 +82,11 @@ func newRig(t *testing.T, prefix string) *rig {
 	log := slog.New(slog.DiscardHandler)
 	target.Names = names
 	target.MessagePrefix = prefix
-	shared := &delivery.Shared{Outbox: &target, Log: log, Guarantee: delivery.AtLeastOnce{}, DeadLetters: delivery.NewDeadLetters(registry, log, nil, nil)}
-	r.Controller = New(Options{Shared: shared, Names: names, ExistingRows: noRows{}, Registry: registry, MaxRetainedWAL: 1 << 20, MayPoll: prefix == ""})
+	deps := &delivery.Deps{Outbox: &target, Log: log, Guarantee: delivery.AtLeastOnce{}, Lease: new(leader.Lease),
+		Tables: leavingKeep{}, DeadLetters: delivery.NewDeadLetters(delivery.DeadLetterOptions{Registry: registry, Log: log})}
+	r.memory = delivery.NewMemory(deps)
+	r.Controller = New(Options{Deps: deps, Leadership: r.memory.Leadership, Latest: &r.memory.Latest,
+		Names: names, ExistingRows: noRows{}, Registry: registry, MaxRetainedWAL: 1 << 20, MayPoll: prefix == ""})
 
 	r.sql, err = postgres.Connect(t.Context(), target.Database, 0)
 	must(t, err)
@@ -151,7 +158,7 @@ func TestMessagesAreRefusedUntilANewSlotIsAdopted(t *testing.T) {
 		must(t, err)
 		defer postgres.Close(repl)
 
-		start, err := r.Start(ctx, Leader{SQL: r.sql, Repl: repl, Info: r.info})
+		start, err := r.Start(ctx, Leader{Session: withState, SQL: r.sql, Repl: repl, Info: r.info})
 		must(t, err)
 		if _, exists := r.server.Slot(slotName); !exists {
 			t.Fatal("no slot was created")

@@ -67,7 +67,7 @@ func (o *Overlap) StopResending() { o.lifecycle.polled.stopResending() }
 // WasPolled reports whether to skip a row of a covered transaction. If not, the application counts
 // as one that deletes rows, unless the row was inserted into a table that has been replaced.
 func (o *Overlap) WasPolled(ev *outbox.Event, row checkpoint.Row, at outbox.Position, txn *decoder.Begin, tableOID uint32) (bool, error) {
-	polled, err := o.check(o.lifecycle.shared.OrderKey(ev), row, at, txn)
+	polled, err := o.check(o.lifecycle.deps.OrderKey(ev), row, at, txn)
 	if !polled && err == nil && tableOID == o.info.TableOID {
 		o.lifecycle.ObserveDeletes(true)
 	}

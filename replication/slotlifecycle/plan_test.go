@@ -77,8 +77,8 @@ func TestPlan(t *testing.T) {
 		{when: "!slot streamed", want: Action{Step: Refuse}},
 
 		{when: "!state slot", want: stream},
-		{when: "!state !slot !streamed !keep|temporary|publication", want: create},
-		{when: "!state !slot !streamed keep !temporary !publication", question: PublishExisting, want: create, ifNo: create},
+		{when: "!state !slot !streamed !keep|publication", want: create},
+		{when: "!state !slot !streamed keep !publication", question: PublishExisting, want: create, ifNo: create},
 
 		{when: "state !keep snapshot slot|!streamed", want: Action{Step: CancelSnapshot, store: state.Polling}},
 		{when: markNoSlot + "first !mayPoll", question: ApplyExistingRows, want: createOnce, ifNo: createOnce},
@@ -113,7 +113,7 @@ func TestPlan(t *testing.T) {
 
 	var f Inputs
 	flags := map[string]*bool{
-		"keep": &f.Keep, "mayPoll": &f.MayPoll, "temporary": &f.temporary, "slot": &f.Slot, "publication": &f.Publication, "publishedAt": &f.HasPublishedAt,
+		"keep": &f.Keep, "mayPoll": &f.MayPoll, "slot": &f.Slot, "publication": &f.Publication, "publishedAt": &f.HasPublishedAt,
 		"state": &f.HasState, "moved": &f.moved, "replaced": &f.replaced, "gap": &f.gap, "lost": &f.slotWasLost, "snapshot": &f.unfinishedSnapshot,
 		"streamed": &f.streamed, "prepared": &f.prepared,
 	}

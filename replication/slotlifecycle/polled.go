@@ -26,7 +26,8 @@ const (
 // Polled records the rows that were published from the table and that the slot will replay. It keeps
 // those of this process in memory, and in some modes also stores them (polledstore.go).
 type Polled struct {
-	shared     *delivery.Shared
+	deps       *delivery.Deps
+	leadership *delivery.Leadership
 	stateTable state.Table
 
 	generation atomic.Uint32                // checkpoint.Generation: identifies the last restart of the id sequence

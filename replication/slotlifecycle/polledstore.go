@@ -23,12 +23,12 @@ type polledTarget struct {
 }
 
 // deletes reports whether published rows are removed.
-func (p *Polled) deletes() bool { return p.shared.Outbox.AfterPublish == checkpoint.Delete }
+func (p *Polled) deletes() bool { return p.deps.Outbox.AfterPublish == checkpoint.Delete }
 
 // stores reports whether walrelay_state lists the polled rows that the slot will replay. A reusable id
 // would not prove that a row is the one that was polled.
 func (p *Polled) stores(info table.Info) bool {
-	return (p.shared.Guarantee.Transactional() || p.deletes()) && !info.Model.ReusableIDs()
+	return (p.deps.Guarantee.Transactional() || p.deletes()) && !info.Model.ReusableIDs()
 }
 
 // setTarget enables Store for the table, if it applies.
@@ -44,7 +44,7 @@ func (p *Polled) setTarget(info table.Info, delivered pglogrepl.LSN) {
 // row, or with 0 if this relay does not store them. It must precede the first row that a session polls.
 // from is an LSN such that no later commit has been published yet, or 0 if none is known.
 func (p *Polled) claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, from pglogrepl.LSN) error {
-	return p.shared.Claim(ctx, conn, tableOID, func(last state.LastLeader) pglogrepl.LSN {
+	return p.leadership.Claim(ctx, conn, tableOID, func(last state.LastLeader) pglogrepl.LSN {
 		p.succeed(last)
 		if p.target.Load() == nil {
 			return 0
@@ -56,7 +56,7 @@ func (p *Polled) claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, fro
 // ClaimLead is the claim of a session that streams. It polls no row, so the stored record of polled rows stays complete.
 // If the claim is locked, the stream starts without it, and the next session begins a new delivery.Term.
 func (s *Start) ClaimLead(ctx context.Context) error {
-	err := s.shared.Claim(ctx, s.sql, s.info.TableOID, func(last state.LastLeader) pglogrepl.LSN {
+	err := s.lifecycle.polled.leadership.Claim(ctx, s.sql, s.info.TableOID, func(last state.LastLeader) pglogrepl.LSN {
 		s.lifecycle.polled.succeed(last)
 		return last.StoredFrom
 	})
@@ -69,15 +69,15 @@ func (s *Start) ClaimLead(ctx context.Context) error {
 // succeed marks the record of polled rows in memory as incomplete if the last leader was another process, which may have
 // polled further rows. It must precede the write that replaces last, because that write may commit although it reports an error.
 func (p *Polled) succeed(last state.LastLeader) {
-	if last.Process != p.shared.Leadership.Process() {
+	if last.Process != p.leadership.Process() {
 		p.markIncomplete()
 	}
 }
 
-// store records published rows that are about to be settled outside the stream.
+// store records published rows that are about to be settled outside the stream. It requires walrelay_state.
 func (p *Polled) store(ctx context.Context, conn *pgx.Conn, published []checkpoint.Pending) error {
 	target := p.target.Load()
-	if target == nil || !p.shared.HasState() {
+	if target == nil {
 		return nil
 	}
 
@@ -97,8 +97,8 @@ func (p *Polled) store(ctx context.Context, conn *pgx.Conn, published []checkpoi
 	}
 
 	p.target.Store(nil)
-	if p.shared.Guarantee.Transactional() {
-		p.shared.Log.Warn("exactly-once: too many polled rows to record: further ones can be published twice if the application deletes rows", "limit", polledLimit)
+	if p.deps.Guarantee.Transactional() {
+		p.deps.Log.Warn("exactly-once: too many polled rows to record: further ones can be published twice if the application deletes rows", "limit", polledLimit)
 	}
 
 	return p.claim(ctx, conn, target.tableOID, 0)

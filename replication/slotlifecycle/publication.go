@@ -120,7 +120,7 @@ func (ctl *Controller) recordPublication(ctx context.Context, conn *pgx.Conn, in
 		p.TableSince = status.Current
 	}
 
-	if p != r.Publication && ctl.shared.HasState() {
+	if p != r.Publication && ctl.latest.MayHaveState() {
 		err := ctl.stateTable.WritePublication(ctx, conn, info, p)
 		if errors.Is(err, state.ErrLocked) {
 			return nil // the next check tries again

@@ -78,9 +78,14 @@ func (r Recovery) Run(ctx context.Context) (listed int64, err error) {
 	o.AfterPublish = checkpoint.Keep // the settings may already be those that follow keep
 
 	// A recovery publishes nothing, so the guarantee does not matter.
-	shared := &delivery.Shared{Outbox: &o, Log: r.Slots.Log, Guarantee: delivery.AtLeastOnce{}}
-	ctl := New(Options{Shared: shared, Names: r.Slots.Names, Registry: prometheus.NewRegistry(), Failover: r.Slots.Failover})
-	rec := &recovery{Recovery: r, start: &Start{lifecycle: ctl, outbox: ctl.outbox, shared: ctl.shared, log: ctl.log}}
+	deps := &delivery.Deps{Outbox: &o, Log: r.Slots.Log, Guarantee: delivery.AtLeastOnce{}, Lease: new(leader.Lease)}
+	memory := delivery.NewMemory(deps)
+	ctl := New(Options{
+		Deps: deps, Leadership: memory.Leadership, Latest: &memory.Latest, Names: r.Slots.Names, Registry: prometheus.NewRegistry(), Failover: r.Slots.Failover,
+	})
+
+	session := delivery.Session{Admission: delivery.Admission{HasState: true}} // checkApplies verifies that
+	rec := &recovery{Recovery: r, start: &Start{lifecycle: ctl, outbox: ctl.outbox, log: ctl.log, session: session}}
 	rec.start.sql, err = postgres.Connect(ctx, o.Database, 0)
 	if err != nil {
 		return 0, err
@@ -112,7 +117,7 @@ func (rec *recovery) run(ctx context.Context) (listed int64, err error) {
 	}
 
 	var result recovered
-	err = rec.start.shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) (err error) {
+	err = rec.start.lifecycle.deps.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) (err error) {
 		if err := rec.checkApplies(ctx); err != nil { // a relay may have led in between
 			return err
 		}

@@ -72,7 +72,7 @@ func (s *Start) cancelSnapshot(ctx context.Context) error {
 
 // NextSnapshotChunk returns the next rows of the initial snapshot, or nil if none remain.
 func (s *Start) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, error) {
-	if s.lifecycle.settles() || !s.shared.HasState() { // with mark and delete, polling publishes the existing rows
+	if s.lifecycle.settles() || !s.session.HasState { // with mark and delete, polling publishes the existing rows
 		return nil, nil
 	}
 	return s.lifecycle.stateTable.NextSnapshotChunk(ctx, s.sql, s.info)

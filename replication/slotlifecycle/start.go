@@ -23,9 +23,10 @@ var ErrNeedsPolling = errors.New("the table may have pending rows that the slot 
 
 // Leader is a session that holds the advisory lock and does not stream yet.
 type Leader struct {
-	SQL  *pgx.Conn
-	Repl *pgconn.PgConn // holds the lock, and still accepts SQL
-	Info table.Info
+	Session delivery.Session
+	SQL     *pgx.Conn
+	Repl    *pgconn.PgConn // holds the lock, and still accepts SQL
+	Info    table.Info
 
 	// OnSnapshot is called before the rows of the initial snapshot are listed, which can take long.
 	OnSnapshot func()
@@ -36,9 +37,9 @@ type Leader struct {
 type Start struct {
 	lifecycle *Controller
 	outbox    *table.Outbox
-	shared    *delivery.Shared
 	log       *slog.Logger
 
+	session    delivery.Session
 	sql        *pgx.Conn
 	repl       *pgconn.PgConn
 	info       table.Info
@@ -54,10 +55,10 @@ type Start struct {
 	confirmed pglogrepl.LSN // the slot's confirmed_flush_lsn when it was adopted
 }
 
-// Start validates or creates the publication and the slot. It must follow delivery.Shared.Admit. It
-// returns ErrNeedsPolling or a *postgres.ModeError if the session cannot stream.
+// Start validates or creates the publication and the slot. It returns ErrNeedsPolling or a *postgres.ModeError
+// if the session cannot stream.
 func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
-	start := &Start{lifecycle: ctl, outbox: ctl.outbox, shared: ctl.shared, log: ctl.log, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot}
+	start := &Start{lifecycle: ctl, outbox: ctl.outbox, log: ctl.log, session: l.Session, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot}
 	ctl.polled.setGeneration(l.Info)
 
 	status, err := start.examine(ctx)
@@ -71,8 +72,8 @@ func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
 	if err := action.KeepRefusal(ctl.stateTable); err != nil {
 		return nil, err
 	}
-	if !f.HasState && !f.temporary && action.Step != Refuse { // walrelay compare never uses the table
-		ctl.warnStateless(ctl.shared.WhyNoState())
+	if l.Session.LacksState() && action.Step != Refuse {
+		ctl.warnStateless(l.Session.WhyNoState)
 	}
 
 	if action.Step == Ask {
@@ -108,14 +109,14 @@ func (s *Start) examine(ctx context.Context) (slot.Status, error) {
 		return status, err
 	}
 
-	if s.shared.HasState() {
+	if s.session.HasState {
 		s.stored, err = ctl.stateTable.Read(ctx, s.sql, s.info)
 		if err != nil {
 			return status, err
 		}
 	}
 
-	if ctl.setup.mayHaveCreated(status) && s.shared.HasState() && s.stored.Phase == state.Unknown {
+	if ctl.setup.mayHaveCreated(status) && s.session.HasState && s.stored.Phase == state.Unknown {
 		// The session that created the slot ended before it had checked for existing rows, and no relay has streamed since.
 		if err := ctl.drop(ctx, s.sql, reasonUnchecked); err != nil {
 			return status, err
@@ -158,8 +159,8 @@ func (s *Start) checkSlot(ctx context.Context, status slot.Status) error {
 func (s *Start) inputs(status slot.Status) Inputs {
 	ctl := s.lifecycle
 	return Inputs{
-		Keep: !ctl.settles(), MayPoll: ctl.mayPoll, temporary: s.shared.Outbox.Temporary, LeavingKeep: s.shared.LeavingKeep(),
-		Slot: status.Slot, Publication: status.Publication, HasPublishedAt: s.info.HasPublishedAt, HasState: s.shared.HasState(),
+		Keep: !ctl.settles(), MayPoll: ctl.mayPoll, LeavingKeep: s.session.LeavingKeep,
+		Slot: status.Slot, Publication: status.Publication, HasPublishedAt: s.info.HasPublishedAt, HasState: s.session.HasState,
 		streamed: ctl.last.streamed, prepared: ctl.setup.prepared != 0 && status.ConfirmedFlush == ctl.setup.prepared,
 	}.WithState(s.stored, s.record, s.gap)
 }
@@ -248,7 +249,7 @@ func (s *Start) writeState(ctx context.Context, next state.State) error {
 // slotGoneError tells the operator how to recover from a missing slot. Nothing that is stored shows why it is missing.
 func (s *Start) slotGoneError() error {
 	remedy := "start walrelay again: it publishes the pending rows from the table and creates a new slot"
-	if !s.shared.HasState() {
+	if !s.session.HasState {
 		remedy = "rows committed since then are not in any stream; publish or mark the pending rows, which this counts:" +
 			postgres.ShowSQL("%s", s.outbox.CountPendingSQL()) + "then start walrelay again: it creates a new slot"
 	}

@@ -36,8 +36,7 @@ func TestStartWhileLeavingKeep(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newRig(t, "")
 				ctx := t.Context()
-				r.shared.Tables = leavingKeep{}
-				_, err := r.shared.Admit(ctx, r.sql, r.info)
+				session, err := r.memory.Admit(ctx, r.sql, r.info)
 				must(t, err)
 				r.recordSlot(t, 0)
 				must(t, r.stateTable.WriteState(ctx, r.sql.PgConn(), r.info, state.State{Phase: c.phase}))
@@ -52,7 +51,7 @@ func TestStartWhileLeavingKeep(t *testing.T) {
 				must(t, err)
 				defer postgres.Close(repl)
 
-				_, err = r.Start(ctx, Leader{SQL: r.sql, Repl: repl, Info: r.info})
+				_, err = r.Start(ctx, Leader{Session: session, SQL: r.sql, Repl: repl, Info: r.info})
 				if refused := errors.As(err, new(*postgres.FatalError)); refused != c.refused || !refused && err != nil {
 					t.Errorf("Start: %v; want a refusal: %v", err, c.refused)
 				}

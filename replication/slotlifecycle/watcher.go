@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
@@ -18,6 +19,7 @@ import (
 // Watcher checks the slot of a running stream and keeps its record. One goroutine uses it at a time.
 type Watcher struct {
 	lifecycle *Controller
+	session   delivery.Session
 	info      table.Info
 	record    state.SlotRecord
 	warned    time.Time // when Record last reported a lock
@@ -45,10 +47,10 @@ func (w *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN)
 		r.Horizon = w.next.advance(r.Horizon, lsn)
 	}
 
-	switch deadLetters, _ := ctl.shared.DeadLetters.Buffer.Enabled(); {
-	case ctl.shared.HasState():
+	switch deadLetters, _ := ctl.deps.DeadLetters.Buffer.Enabled(); {
+	case w.session.HasState:
 		r.Limit, err = ctl.stateTable.WriteSlot(ctx, conn, w.info, r)
-	case ctl.shared.Guarantee.Transactional() || deadLetters:
+	case ctl.deps.Guarantee.Transactional() || deadLetters:
 		// Note the LSN in the WAL instead. In at-least-once that keeps a replayed row from being
 		// dead-lettered after newer events of its key. An LSN that passes no row needs no note.
 		r.Limit = math.MaxUint64
@@ -75,7 +77,7 @@ func (w *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN)
 
 // Status reads the state of the slot and the publication.
 func (w *Watcher) Status(ctx context.Context, conn *pgx.Conn) (status slot.Status, err error) {
-	if !w.lifecycle.settles() && w.lifecycle.shared.HasState() {
+	if !w.lifecycle.settles() && w.session.HasState {
 		w.sample, err = state.ReadTransactions(ctx, conn)
 		if err != nil {
 			return status, err

@@ -37,7 +37,7 @@ func TestBufferedRowsOfClosedConnectionAreDiscarded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &gated{wake: make(chan struct{}, 1)}
 		l := startSource(t, checkpoint.Mark, 17, func(l *sourceRig, o *replication.Options) {
-			g.kafka, o.Shared.Publisher = l.kafka, g
+			g.kafka, o.Deps.Publisher = l.kafka, g
 		})
 
 		l.srv.Commit(row("a"), row("b"), row("c"))

@@ -84,7 +84,7 @@ func (f *frozen) DiscardQueued() int      { return 0 }
 func TestLeaseEndsBeforeAnotherRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := startSource(t, checkpoint.Mark, 17, func(l *sourceRig, o *replication.Options) {
-			o.Shared.Publisher = &frozen{sourceRig: l, length: 20 * time.Second}
+			o.Deps.Publisher = &frozen{sourceRig: l, length: 20 * time.Second}
 		})
 
 		l.srv.Checker().Excuse(relayHost)
@@ -229,7 +229,7 @@ func TestTheLockIsKeptUntilKafkaHasAnswered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := startSource(t, checkpoint.Mark, 17, func(l *sourceRig, o *replication.Options) {
 			l.kafka.late = 5 * time.Second
-			o.Shared.Publisher = strict{l.kafka, "t.b"}
+			o.Deps.Publisher = strict{l.kafka, "t.b"}
 		})
 
 		l.srv.Commit(row("a"), row("b"))

@@ -14,11 +14,13 @@ import (
 	"time"
 
 	"github.com/caarlos0/env/v11"
+	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres/leader"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/table"
 	"walrelay/replication"
@@ -106,8 +108,8 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 	dial := l.net.From(relayHost)
 	o := replication.Options{
 		Registry: prometheus.NewRegistry(),
-		Shared: &delivery.Shared{Publisher: l.kafka, RowLimit: 1 << 20, Log: slog.New(slog.DiscardHandler),
-			Isolation: delivery.NewIsolation(delivery.AtLeastOnce{}), Guarantee: delivery.AtLeastOnce{}, Tables: delivery.NoTables{}},
+		Deps: &delivery.Deps{Publisher: l.kafka, RowLimit: 1 << 20, Log: slog.New(slog.DiscardHandler), Lease: new(leader.Lease),
+			Guarantee: delivery.AtLeastOnce{}, Tables: delivery.NoTables{}, UnusedDeadLetters: delivery.NoTables{}},
 	}
 
 	var cfg outbox.Config
@@ -125,15 +127,16 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 
 	names := slot.NewNames(o.Config.Slot, o.Config.Publication)
 	target.Names = names
-	target.Temporary = true
-	o.Shared.Outbox = &target
+	o.Deps.Outbox = &target
 	if change != nil {
 		change(l, &o)
 	}
 
-	o.Shared.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
-	o.Shared.DeadLetters = delivery.NewDeadLetters(o.Registry, o.Shared.Log, nil, oneTopic{})
-	o.Lifecycle = slotlifecycle.New(slotlifecycle.Options{Shared: o.Shared, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
+	o.Deps.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
+	o.Deps.DeadLetters = delivery.NewDeadLetters(delivery.DeadLetterOptions{Router: oneTopic{}, Registry: o.Registry, Log: o.Deps.Log})
+	o.Memory = delivery.NewMemory(o.Deps)
+	o.Lifecycle = slotlifecycle.New(slotlifecycle.Options{Deps: o.Deps, Leadership: o.Memory.Leadership, Latest: &o.Memory.Latest,
+		ExistingRows: noRows{}, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
 	l.source = replication.New(o)
 
 	stopCtx, stop := context.WithCancel(context.Background())
@@ -141,6 +144,13 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 	l.group.Go(func() { l.run(stopCtx) })
 	time.Sleep(time.Second)
 	return l
+}
+
+// noRows is the policy for an empty table.
+type noRows struct{ slotlifecycle.ExistingRows }
+
+func (noRows) Unknown(context.Context, *pgx.Conn, table.Info, bool) (publish, skip bool, err error) {
+	return false, false, nil
 }
 
 const relayHost = "10.0.0.9"
