@@ -11,10 +11,12 @@ import (
 // Bytes is a size, read and printed with a binary unit: 64MiB, 1GiB, 4096.
 type Bytes int64
 
-var units = []struct {
+type unit struct {
 	name string
 	size Bytes
-}{{"TiB", 1 << 40}, {"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"B", 1}}
+}
+
+var units = []unit{{"TiB", 1 << 40}, {"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"B", 1}}
 
 // form matches an integer with a binary unit, including the Kubernetes spelling (Mi). MB is
 // rejected because it can mean either 1000² or 1024² bytes.
@@ -27,19 +29,19 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 		return notSize(text)
 	}
 
-	unit := Bytes(1)
+	factor := Bytes(1)
 	for _, u := range units {
 		if parts[2] != "" && strings.EqualFold(u.name[:1], parts[2]) {
-			unit = u.size
+			factor = u.size
 		}
 	}
 
 	n, err := strconv.ParseInt(parts[1], 10, 64)
-	if err != nil || n > int64((1<<62)/unit) {
+	if err != nil || n > int64((1<<62)/factor) {
 		return notSize(text)
 	}
 
-	*b = Bytes(n) * unit
+	*b = Bytes(n) * factor
 	return nil
 }
 
@@ -59,12 +61,36 @@ func (b Bytes) String() string {
 // MarshalText is the inverse of UnmarshalText.
 func (b Bytes) MarshalText() ([]byte, error) { return []byte(b.String()), nil }
 
-// About formats a size in the largest unit that fits, rounded down.
+// About formats a size for a message, rounded down: 1KiB, 12MiB.
 func About(bytes uint64) string {
+	u := largestUnit(float64(bytes))
+	return fmt.Sprintf("%d%s", bytes/uint64(u.size), u.name)
+}
+
+// Rounded formats a size with at least two digits: 1.5 KiB, 12 MiB.
+func Rounded(bytes float64) string {
+	u := largestUnit(bytes)
+	if bytes < 10*float64(u.size) {
+		return u.format(bytes, 1)
+	}
+	return u.format(bytes, 0)
+}
+
+// Tenths formats a size with one decimal, in a unit up to MiB: 1.5 KiB, 12.0 MiB.
+func Tenths(bytes float64) string { return largestUnit(min(bytes, 1<<20)).format(bytes, 1) }
+
+func largestUnit(bytes float64) unit {
 	for _, u := range units {
-		if bytes >= uint64(u.size) {
-			return strconv.FormatUint(bytes/uint64(u.size), 10) + u.name
+		if bytes >= float64(u.size) {
+			return u
 		}
 	}
-	return "0B"
+	return units[len(units)-1]
+}
+
+func (u unit) format(bytes float64, decimals int) string {
+	if u.size == 1 {
+		decimals = 0
+	}
+	return fmt.Sprintf("%.*f %s", decimals, bytes/float64(u.size), u.name)
 }

@@ -28,3 +28,20 @@ func TestBytes(t *testing.T) {
 		}
 	}
 }
+
+func TestApproximateSizes(t *testing.T) {
+	for bytes, want := range map[uint64][3]string{
+		0:          {"0B", "0 B", "0 B"},
+		5:          {"5B", "5 B", "5 B"},
+		1023:       {"1023B", "1023 B", "1023 B"},
+		1536:       {"1KiB", "1.5 KiB", "1.5 KiB"},
+		10<<10 - 1: {"9KiB", "10.0 KiB", "10.0 KiB"},
+		12 << 20:   {"12MiB", "12 MiB", "12.0 MiB"},
+		3 << 30:    {"3GiB", "3.0 GiB", "3072.0 MiB"},
+		1 << 50:    {"1024TiB", "1024 TiB", "1073741824.0 MiB"},
+	} {
+		if got := [3]string{About(bytes), Rounded(float64(bytes)), Tenths(float64(bytes))}; got != want {
+			t.Errorf("%d bytes: got %q, want %q", bytes, got, want)
+		}
+	}
+}

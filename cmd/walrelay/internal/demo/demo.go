@@ -18,6 +18,7 @@ import (
 	"walrelay/cmd/walrelay/internal/process"
 	"walrelay/config"
 	"walrelay/internal/localdev"
+	"walrelay/internal/size"
 	"walrelay/internal/timing"
 	"walrelay/migrations"
 	"walrelay/outbox"
@@ -206,7 +207,7 @@ func show(ctx context.Context, o options, cfg config.Config, conn *pgx.Conn, v *
 			if err != nil {
 				return err
 			}
-			lag = size(bytes)
+			lag = size.Tenths(float64(bytes))
 		}
 
 		v.summary(events.totals(), lag)

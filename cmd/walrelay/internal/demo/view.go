@@ -177,13 +177,3 @@ func milliseconds(d time.Duration) string {
 	}
 	return fmt.Sprintf("%.0f ms", ms)
 }
-
-func size(n int64) string {
-	switch {
-	case n < 1<<10:
-		return fmt.Sprintf("%d B", n)
-	case n < 1<<20:
-		return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
-	}
-	return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
-}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/text/message"
 
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/size"
 	"walrelay/runner/status"
 )
 
@@ -132,7 +133,7 @@ func slotText(s status.Report) string {
 		return s.Slot.Slot + ": lag and retained WAL are unknown"
 	}
 
-	lag := bytesText(float64(s.LagBytes))
+	lag := size.Rounded(float64(s.LagBytes))
 	if s.Confirmed == "0/0" { // the slot is being created
 		lag = "unknown"
 	}
@@ -140,7 +141,7 @@ func slotText(s status.Report) string {
 		lag += " and " + status.DurationText(s.SlotLag())
 	}
 
-	text := fmt.Sprintf("%s: lag %s, retains %s of WAL", s.Slot.Slot, lag, bytesText(float64(s.RetainedBytes)))
+	text := fmt.Sprintf("%s: lag %s, retains %s of WAL", s.Slot.Slot, lag, size.Rounded(float64(s.RetainedBytes)))
 	var notes []string
 	if s.WALStatus != "reserved" { // PostgreSQL's word for the normal state
 		notes = append(notes, "wal_status is "+s.WALStatus)
@@ -148,9 +149,9 @@ func slotText(s status.Report) string {
 
 	switch {
 	case s.BytesUntilDrop != nil:
-		notes = append(notes, bytesText(float64(*s.BytesUntilDrop))+" more until the relay drops the slot")
+		notes = append(notes, size.Rounded(float64(*s.BytesUntilDrop))+" more until the relay drops the slot")
 	case s.SafeWALSize >= 0:
-		notes = append(notes, bytesText(float64(s.SafeWALSize))+" more until invalidation")
+		notes = append(notes, size.Rounded(float64(s.SafeWALSize))+" more until invalidation")
 	}
 
 	if len(notes) == 0 {
@@ -187,17 +188,4 @@ func ms(v float64) string {
 		return fmt.Sprintf("%.1f s", v/1000)
 	}
 	return fmt.Sprintf("%.*f ms", decimals(v), v)
-}
-
-func bytesText(n float64) string {
-	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
-	i := 0
-	for ; n >= 1024 && i < len(units)-1; i++ {
-		n /= 1024
-	}
-
-	if i == 0 {
-		return fmt.Sprintf("%.0f B", n)
-	}
-	return fmt.Sprintf("%.*f %s", decimals(n), n, units[i])
 }
