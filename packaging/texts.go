@@ -7,8 +7,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
+
+	"walrelay/internal/plain"
 )
 
 // setting is an element of "walrelay config --json".
@@ -73,20 +74,10 @@ func environment(settings []setting) string {
 		if s.Required {
 			b.WriteString("# Required.\n")
 		}
-		fmt.Fprintf(&b, "#%s=%s\n", s.Name, quote(s.Default))
+		fmt.Fprintf(&b, "#%s=%s\n", s.Name, plain.QuoteWord(s.Default))
 	}
 
 	return b.String()
-}
-
-var plain = regexp.MustCompile(`^[A-Za-z0-9_.,:/-]*$`)
-
-// quote quotes a default value. No default contains a quotation mark.
-func quote(value string) string {
-	if plain.MatchString(value) {
-		return value
-	}
-	return "'" + value + "'"
 }
 
 // manual builds the man page from the --help of each command and the settings.

@@ -54,7 +54,20 @@ func Quote(s string) string {
 	if !strings.ContainsFunc(s, special) {
 		return s
 	}
-	return "'" + strings.ReplaceAll(s, "'", quotedApostrophe) + "'"
+	return singleQuoted(s, quotedApostrophe)
+}
+
+// QuoteWord quotes a word for a POSIX shell, if necessary. Unlike Quote, it also quotes braces and non-ASCII letters.
+func QuoteWord(word string) string {
+	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.,:/@+="
+	if strings.Trim(word, safe) == "" {
+		return word
+	}
+	return singleQuoted(word, `'\''`)
+}
+
+func singleQuoted(s, apostrophe string) string {
+	return "'" + strings.ReplaceAll(s, "'", apostrophe) + "'"
 }
 
 // Password strips a byte-order mark and trailing line endings. It keeps spaces and quotes, which

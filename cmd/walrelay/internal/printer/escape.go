@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"walrelay/internal/plain"
 )
 
 // Escape renders database text for one line of a terminal, with unprintable characters as escapes.
@@ -50,7 +52,7 @@ func (w EscapingWriter) Write(p []byte) (int, error) {
 // need the $'…' form to survive the trip through the terminal.
 func ShellWord(text string) string {
 	if Escape(text) == text {
-		return quoted(text)
+		return plain.QuoteWord(text)
 	}
 
 	var out strings.Builder
@@ -63,15 +65,6 @@ func ShellWord(text string) string {
 	}
 
 	return "$'" + out.String() + "'"
-}
-
-// quoted quotes a word for a POSIX shell, if necessary.
-func quoted(word string) string {
-	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.,:/@+="
-	if strings.Trim(word, plain) == "" {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
 // Word quotes an id if it is empty or contains spaces or unprintable characters.
