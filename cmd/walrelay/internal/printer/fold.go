@@ -56,24 +56,13 @@ func foldProse(to io.Writer, text string, at, indent int) string {
 		return text
 	}
 
-	var out strings.Builder
-	for i, word := range strings.Fields(text) {
-		n := utf8.RuneCountInString(word)
-		switch {
-		case i == 0:
-		case at+1+n > Screen:
-			out.WriteString("\n" + strings.Repeat(" ", indent))
-			at = indent
-		default:
-			out.WriteByte(' ')
-			at++
-		}
-
-		out.WriteString(word)
-		at += n
+	var lines []string
+	rest := strings.Join(strings.Fields(text), " ")
+	for width := Screen - at; rest != ""; width = Screen - indent {
+		word, _, _ := strings.Cut(rest, " ")
+		lines = append(lines, cutLine(&rest, max(width, utf8.RuneCountInString(word)))) // a long path or URL stays whole
 	}
-
-	return out.String()
+	return strings.Join(lines, "\n"+strings.Repeat(" ", indent))
 }
 
 // FoldList wraps the indented lines of a message with a hanging indent. A terminal would wrap them at

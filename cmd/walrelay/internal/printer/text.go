@@ -96,7 +96,12 @@ func cutLine(text *string, width int) string {
 		return line
 	}
 
-	end := len(string([]rune(*text)[:width]))
+	end := 0
+	for range width { // a conversion to runes would lengthen invalid UTF-8
+		_, size := utf8.DecodeRuneInString((*text)[end:])
+		end += size
+	}
+
 	if space := strings.LastIndexByte((*text)[:end+1], ' '); space > 0 {
 		line := (*text)[:space]
 		*text = (*text)[space+1:]
