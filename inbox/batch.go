@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"walrelay/internal/pgarray"
 )
 
 const (
@@ -228,20 +230,25 @@ func claimBatchSQL(function, columns string) string {
 		strings.Join(arrays, ", ") + ") WITH ORDINALITY e (id, topic, key, source, n) ORDER BY n), '')"
 }
 
-// claimBatch claims events with one statement, and returns those that are new.
+// claimBatch claims events with one statement, and returns those that are new. It passes array literals, because the drivers of
+// database/sql have no common way to pass an array. JSON would replace invalid UTF-8, and could thereby turn two ids into one.
 func (in *Inbox[Tx]) claimBatch(ctx context.Context, tx Tx, events []*queuedEvent) (fresh []Event, err error) {
 	query := in.calls.claimBatch
-	var ids, topics, keys, sources textArray
+	var ids, topics, keys, sources pgarray.Builder
 	for _, e := range events {
 		source := e.source()
 		if source != "" {
 			query = in.calls.claimBatchFrom // only if needed, as in claim
 		}
 
-		ids.add(&e.ID)
-		topics.add(&e.Topic)
-		keys.add(encodeKey(e.Key))
-		sources.add(&source)
+		ids.Add(e.ID)
+		topics.Add(e.Topic)
+		sources.Add(source)
+		if key := encodeKey(e.Key); key != nil {
+			keys.Add(*key)
+		} else {
+			keys.AddNull()
+		}
 	}
 
 	stop := in.warnIfWaiting(events[0].ID, events[0].Topic)
@@ -260,19 +267,3 @@ func (in *Inbox[Tx]) claimBatch(ctx context.Context, tx Tx, events []*queuedEven
 	}
 	return fresh, nil
 }
-
-// textArray builds the literal of a text[], because the drivers of database/sql have no common way to pass an array.
-// JSON would replace invalid UTF-8, and could thereby turn two ids into one.
-type textArray struct{ elements []string }
-
-var arrayEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
-
-func (a *textArray) add(text *string) {
-	if text == nil {
-		a.elements = append(a.elements, "NULL")
-		return
-	}
-	a.elements = append(a.elements, `"`+arrayEscaper.Replace(*text)+`"`)
-}
-
-func (a *textArray) String() string { return "{" + strings.Join(a.elements, ",") + "}" }

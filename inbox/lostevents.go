@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"walrelay/internal/pgarray"
 	"walrelay/internal/timing"
 )
 
@@ -40,10 +41,10 @@ func (d *dispatcher) checkSuspects(ctx context.Context, p *partition, first *que
 
 // findLost decides which of events are lost. They stay suspect if the database is unavailable, but not if it refuses the lookup.
 func (s *session[Tx]) findLost(ctx context.Context, p *partition, events []*queuedEvent) error {
-	var ids, times textArray
+	var ids, times pgarray.Builder
 	for _, e := range events {
-		ids.add(&e.ID)
-		times.add(new(e.createdAt()))
+		ids.Add(e.ID)
+		times.Add(e.createdAt())
 	}
 
 	var isLost string

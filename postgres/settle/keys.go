@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/pgarray"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
@@ -96,22 +97,11 @@ func (k Keys) Scan(rows pgx.Rows, each func(checkpoint.Row) error, rest ...any) 
 	return err
 }
 
-// appendText appends a quoted element of an array literal.
-func appendText(dst []byte, value string) []byte {
-	dst = append(dst, '"')
-	for _, c := range []byte(value) {
-		if c == '"' || c == '\\' {
-			dst = append(dst, '\\')
-		}
-		dst = append(dst, c)
-	}
-	return append(dst, '"')
-}
-
 // keyArrays encodes row keys as two PostgreSQL arrays, reusing its buffers. pgx would allocate
 // twice per element of a uuid[].
 type keyArrays struct {
-	ids, events []byte
+	ids, events          []byte
+	textIDs, secondaries pgarray.Builder
 }
 
 // encode returns the arrays, which are valid until the next call. The binary format is that of
@@ -137,18 +127,14 @@ func (k *keyArrays) encode(rows []checkpoint.Pending) (ids, events []byte, forma
 
 // encodeText encodes the keys as array literals, which works for every type.
 func (k *keyArrays) encodeText(rows []checkpoint.Pending) (ids, secondaries []byte, format int16) {
-	k.ids = append(k.ids[:0], '{')
-	k.events = append(k.events[:0], '{')
+	k.textIDs.Reset()
+	k.secondaries.Reset()
 	for i := range rows {
-		if i > 0 {
-			k.ids = append(k.ids, ',')
-			k.events = append(k.events, ',')
-		}
 		id, secondary := rows[i].Row.Keys()
-		k.ids = appendText(k.ids, id)
-		k.events = appendText(k.events, secondary)
+		k.textIDs.Add(id)
+		k.secondaries.Add(secondary)
 	}
-	return append(k.ids, '}'), append(k.events, '}'), pgx.TextFormatCode
+	return k.textIDs.Bytes(), k.secondaries.Bytes(), pgx.TextFormatCode
 }
 
 func appendArray(dst []byte, element uint32, n int) []byte {
