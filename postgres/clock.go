@@ -4,13 +4,15 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"time"
+
+	"walrelay/internal/logonce"
 )
 
 // Clock tracks the offset between the local clock and PostgreSQL's, so that latency can be measured
 // from commit timestamps.
 type Clock struct {
-	offset atomic.Int64 // server time minus local time, in nanoseconds
-	warned atomic.Bool
+	offset atomic.Int64     // server time minus local time, in nanoseconds
+	logged logonce.Messages // since the clocks last agreed
 }
 
 // skewWarning is the offset that triggers a warning, well below the hour at which Kafka rejects
@@ -22,13 +24,12 @@ func (c *Clock) Observe(log *slog.Logger, before, server, after time.Time) {
 	off := MinOffset(before, server, after)
 	c.offset.Store(int64(off))
 
-	switch skewed := off.Abs() >= skewWarning; {
-	case !skewed:
-		c.warned.Store(false)
-	case !c.warned.Swap(true):
-		log.Warn("the clock of this machine differs from PostgreSQL's: Kafka rejects records that are more than an hour ahead",
-			"here", after.UTC().Format(time.RFC3339), "postgresql", server.UTC().Format(time.RFC3339), "remedy", "synchronise the clocks with NTP")
+	if off.Abs() < skewWarning {
+		c.logged.Reset()
+		return
 	}
+	c.logged.Warn(log, "the clock of this machine differs from PostgreSQL's: Kafka rejects records that are more than an hour ahead",
+		"here", after.UTC().Format(time.RFC3339), "postgresql", server.UTC().Format(time.RFC3339), "remedy", "synchronise the clocks with NTP")
 }
 
 // Since returns the time elapsed since a PostgreSQL timestamp.

@@ -13,6 +13,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/internal/logonce"
 )
 
 // A Refusal is a failed publish attempt.
@@ -36,13 +38,16 @@ type failureStats struct {
 	onRecord func(Refusal) // may be nil
 	delayed  atomic.Bool   // records are delayed, so kgo's debug log is parsed
 
+	// logged has the retriable reasons of the current incident. The failure of one broker affects
+	// any number of topics, so only the first is logged.
+	logged logonce.Messages
+
 	isNew               func(topic string) bool          // the producer has just created the topic
 	onNotEnoughReplicas func(topic string) (hint string) // may be nil
 
 	mu struct {
 		sync.Mutex
 		counts map[string]uint64
-		logged map[string]bool // the retriable reasons of the current incident
 		last   Refusal
 	}
 }
@@ -53,7 +58,6 @@ const delayThreshold = 2 * time.Second
 func newFailureStats(log *slog.Logger) *failureStats {
 	stats := &failureStats{log: log, isNew: func(string) bool { return false }}
 	stats.mu.counts = make(map[string]uint64)
-	stats.mu.logged = make(map[string]bool)
 	return stats
 }
 
@@ -62,9 +66,7 @@ func (s *failureStats) observeAge(oldest time.Duration) {
 	timeout := oldest >= delayThreshold
 	wasDelayed := s.delayed.Swap(timeout)
 	if wasDelayed && !timeout {
-		s.mu.Lock()
-		clear(s.mu.logged)
-		s.mu.Unlock()
+		s.logged.Reset()
 	}
 }
 
@@ -87,17 +89,6 @@ func (s *failureStats) count(f Refusal) {
 	if !f.At.IsZero() {
 		s.mu.last = f
 	}
-}
-
-// shouldLog returns true once for each reason, until records are no longer delayed. The failure of
-// one broker affects any number of topics, so only the first is logged.
-func (s *failureStats) shouldLog(reason string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	logged := s.mu.logged[reason]
-	s.mu.logged[reason] = true
-	return !logged
 }
 
 // recordError counts a record or topic error, unless the relay caused it by canceling.
@@ -158,7 +149,7 @@ func (s *failureStats) parseDebugLog(msg string, keyvals []any) {
 		}
 
 		s.record(f)
-		if s.shouldLog(f.Reason) {
+		if s.logged.First(f.Reason) {
 			s.log.Warn("kafka returned a retriable error: retrying the records", "topic", topic, "reason", f.Reason, "remedy", hint)
 		}
 	}

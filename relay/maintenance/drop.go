@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/logonce"
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
 )
@@ -20,9 +21,9 @@ const rescanInterval = time.Hour
 // expired caches facts about a partition whose day ended before the retention period.
 type expired struct {
 	due    time.Time // the partition is not checked again before this time
-	logged bool      // the relay has logged that unpublished rows prevent the drop
 	unsent bool      // the last scan has found an unsent row
 	large  bool      // reading all rows under the lock has timed out
+	logged logonce.Messages
 }
 
 // drop drops expired partitions, oldest first. It keeps the last one, without which the table would no longer count as daily.
@@ -150,11 +151,7 @@ func (p *partitions) shrink(ctx context.Context, conn *pgx.Conn, l *layout, day 
 }
 
 func (p *partitions) logUnpublished(day partition) {
-	known := p.expired[day.oid]
-	if !known.logged {
-		known.logged = true
-		p.log.Info("keeping an expired partition: it has unpublished rows", "partition", day.table)
-	}
+	p.expired[day.oid].logged.Info(p.log, "keeping an expired partition: it has unpublished rows", "partition", day.table)
 }
 
 // dropLocked locks the table, checks again for pending rows, and drops the partition. PostgreSQL

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/delivery"
+	"walrelay/internal/logonce"
 	"walrelay/internal/timing"
 	"walrelay/outbox"
 	"walrelay/postgres"
@@ -46,7 +47,7 @@ type retention struct {
 	failures   failures
 	deleted    prometheus.Counter
 	last       prometheus.Gauge
-	loggedOwn  bool
+	logged     logonce.Messages
 
 	streamed func() (pglogrepl.LSN, bool) // see Options.Streamed
 	unstored func() table.Unsent          // may be nil
@@ -178,9 +179,8 @@ func (r *retention) prepare(ctx context.Context, conn *pgx.Conn) (err error) {
 		return err
 	}
 
-	if own := r.rows.info.Model.OwnSQL(""); own != "true" && !r.loggedOwn {
-		r.loggedOwn = true
-		r.log.Info("retention deletes only the rows that satisfy this part of OUTBOX_PENDING, because others may be another publisher's", "condition", own)
+	if own := r.rows.info.Model.OwnSQL(""); own != "true" {
+		r.logged.Info(r.log, "retention deletes only the rows that satisfy this part of OUTBOX_PENDING, because others may be another publisher's", "condition", own)
 	}
 
 	streams := false

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 
+	"walrelay/internal/logonce"
 	"walrelay/internal/plain"
 )
 
@@ -35,14 +36,12 @@ func (s Secret) IsSet() bool { return s.value != "" }
 // SecretFile reloads a secret from its file. If the file is unreadable or empty, as it may be
 // during rotation, it keeps the last value and logs once.
 type SecretFile struct {
-	secret Secret
 	name   string // the environment variable, for logging
 	log    *slog.Logger
+	logged logonce.Messages // since the last successful reload
 
-	mu struct {
-		sync.Mutex
-		logged bool
-	}
+	mu     sync.Mutex // guards secret
+	secret Secret
 }
 
 // NewSecretFile takes the name of the environment variable, for the log.
@@ -61,14 +60,11 @@ func (f *SecretFile) Read() string {
 
 	value, err := plain.ReadSecret(f.secret.path)
 	if err != nil {
-		if !f.mu.logged {
-			f.mu.logged = true
-			f.log.Warn("cannot reload a secret: using the previous value", "variable", f.name+"_FILE", "error", err)
-		}
+		f.logged.Warn(f.log, "cannot reload a secret: using the previous value", "variable", f.name+"_FILE", "error", err)
 		return f.secret.value
 	}
 
 	f.secret.value = value
-	f.mu.logged = false
+	f.logged.Reset()
 	return value
 }
