@@ -38,7 +38,7 @@ func (r Row) Generation() Generation {
 
 // listGenerations holds the generations of Record.Unsettled and Record.Ahead. In a checkpoint record
 // with text keys, it takes the place of the second half of Record.Server.EventID. Earlier releases
-// write zeros there and can read any value.
+// stored zeros there.
 type listGenerations struct{ unsettled, ahead Generation }
 
 func generationsOf(s Record) listGenerations {

@@ -32,7 +32,6 @@ func (s *Schema) keepRecordSQL(rest string) string {
 	fits := fmt.Sprintf("(select array_agg(k) @> %s and (array_agg(k) @> %s or array_agg(k) <@ %s) from json_object_keys(w.record::json) k)",
 		textArraySQL(essentials), textArraySQL(mapped), textArraySQL(present))
 
-	// Earlier releases take "message" for an invalid message, which keeps them from publishing an incomplete event.
 	incomplete := fmt.Sprintf("jsonb_build_object('message', w.record, 'missing', jsonb_build_object(%s))", strings.Join(missing, ", "))
 	kept := fmt.Sprintf("case when w.record::jsonb ?& %s then jsonb_build_object('record', w.record) else %s end", textArraySQL(essentials), incomplete)
 	return fmt.Sprintf("case when (case when w.record = '' then true else %[1]s end) then %[2]s else (coalesce(%[2]s::jsonb, '{}') || %[3]s)::json end",

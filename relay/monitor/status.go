@@ -38,7 +38,7 @@ type Status struct {
 }
 
 // Clock returns the time from which to measure the age of the other times. It is the reader's own time
-// only if the status comes from PostgreSQL or from an older relay.
+// only if no running relay has reported the status.
 func (s *Status) Clock() time.Time {
 	if s.Now.IsZero() {
 		return time.Now()

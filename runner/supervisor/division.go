@@ -100,7 +100,7 @@ func (w *watcher) bid(p *tablePool, r round, bids map[leader.Unit]leader.Bid) {
 	}
 
 	// A new replica waits until it has verified every table that the others publish. It is not ready
-	// before that either, so a rollout stops without moving a table. Older releases ignore objections.
+	// before that either, so a rollout stops without moving a table.
 	knowsTables := now.Sub(w.lastScan.at) < scanLifetime
 	d.joined = d.joined || alone || r.led != nil && knowsTables && !worseHere
 	candidate := d.joined && knowsTables && failures <= maxObjections && p.CanPublish()
