@@ -376,12 +376,10 @@ func TestTrialIsNotAbandoned(t *testing.T) {
 			r.Stop(to.t)
 			to.DB.Exec(to.t, ageTheState+"; "+strings.Replace(largeBacklog, "'a'", "'c'", 1)) // for the shard that has not published
 		},
-		"after a rollback": func(to takeover) {
+		"after an earlier release has led": func(to takeover) { // it has published, but left the trial open and current_of unchanged
 			to.Relay(to.t).Ready(to.t).Stop(to.t)
-			to.write(1)
-			old := fixture.Program(to.t, fixture.Release(to.t, fixture.LatestRelease), to.Environ(), "run")
-			to.Settled(to.t)
-			old.Stop(to.t)
+			to.insert(1, "now()", "now()")
+			to.DB.Exec(to.t, `UPDATE walrelay_state SET snapshot = (snapshot::jsonb || '{"poller": "old"}')::text WHERE shard = `+staterow.Settings)
 			to.DB.Exec(to.t, ageTheState)
 		},
 	} {

@@ -16,12 +16,12 @@ func TestBypassOfTheFifthRelease(t *testing.T) {
 	server := harness.Fresh(t, harness.NoSync()) // a stall delays new slots, so the cases also run one at a time
 	for _, phase := range []string{"copying", "streaming"} {
 		t.Run(phase, func(t *testing.T) {
-			f := newTable(t, fifthRelease, "auto", "at-least-once", fixture.On(server))
+			f := newTable(t, releases[5], "auto", "at-least-once", fixture.On(server))
 			await := func(sql string) { t.Helper(); f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", sql) }
 			w := f.Writer(t)
 			write := func() { fixture.Commit(t, w, fixture.Order("a"), fixture.Order("b"), fixture.Order("a")) }
 			r := succession{f: f}
-			r.begin(t, fifthRelease).Ready(t)
+			r.begin(t, releases[5]).Ready(t)
 			const walsender = "FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid WHERE s.database = current_database()"
 			await("SELECT EXISTS (SELECT " + walsender + " AND r.state <> 'startup') AND EXISTS (SELECT FROM walrelay_state WHERE phase = 'streaming')")
 

@@ -82,10 +82,7 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 // The release has recorded its prefix in walrelay_state, and a message waits in the slot.
 func TestMessageRecordOfARelease(t *testing.T) {
 	t.Parallel()
-	for _, released := range []program{
-		fifthRelease, sixthRelease, seventhRelease, eighthRelease, ninthRelease, tenthRelease, eleventhRelease, twelfthRelease, thirteenthRelease,
-		fourteenthRelease, fifteenthRelease, sixteenthRelease, latestRelease,
-	} {
+	for _, released := range releases[5:] {
 		t.Run(string(released), func(t *testing.T) { testMessageRecord(t, released) })
 	}
 }
@@ -99,7 +96,7 @@ func testMessageRecord(t *testing.T, released program) {
 	emit("1")
 	f.Events(t, 1)
 	old.Stop(t)
-	storesNotice := released != sixteenthRelease && released != latestRelease
+	storesNotice := released != releases[16] && released != latestRelease
 	if got := f.DB.Text(t, "SELECT paused_topics ? '/messages' FROM walrelay_state WHERE shard = "+staterow.Phase); got != "t" && storesNotice {
 		t.Fatal("the release has not stored its notice")
 	}

@@ -96,7 +96,7 @@ func testLockedRows(t *testing.T, released program) {
 
 			r.begin(t, next).Ready(t)
 			f.Events(t, published)
-			if next == firstRelease || next == secondRelease || delivery == "exactly-once" {
+			if next == releases[1] || next == releases[2] || delivery == "exactly-once" {
 				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "10", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
 			} else {
 				// Once a later row of an unlocked key is marked, the relay has tried to mark the others.

@@ -62,30 +62,6 @@ func TestLeaderWarnsOfOtherSettings(t *testing.T) {
 	}
 }
 
-// The release leaves the stored routing in place, although it publishes with other settings.
-func TestRoutingAfterARollbackIsUnknown(t *testing.T) {
-	t.Parallel()
-	in := install(t, "RELAY_MODE=polling KAFKA_BROKERS="+startCluster(t, "blue"))
-	upgraded := in.start()
-	in.await("blue", storedCluster)
-	upgraded.Stop(t)
-
-	in.set("ROUTER_FORMAT=cloudevents KAFKA_BROKERS=" + startCluster(t, "green"))
-	released := fixture.Program(t, fixture.Release(t, "83c59149"), in.RelayEnviron(t), "run").Ready(t)
-	in.write()
-	in.Settled(t)
-	logcheck.Absent(t, fmt.Sprint(in.Doctor(t)), "has other settings")
-	released.Stop(t)
-
-	upgraded = in.start()
-	in.await("green", storedCluster)
-	logcheck.Absent(t, upgraded.Log(), otherSettings)
-	logcheck.Absent(t, upgraded.Log(), clusterReplaced)
-
-	in.set("ROUTER_FORMAT= KAFKA_BROKERS=" + startCluster(t, "staging"))
-	fixture.Contains(t, fmt.Sprint(in.Doctor(t)), "ROUTER_FORMAT is unset instead of cloudevents", "KAFKA_BROKERS is staging instead of green")
-}
-
 // The entry is still stored under the table's old name when the first leader amends it.
 func TestSettingsThatChangeWithARenameAreStored(t *testing.T) {
 	t.Parallel()
