@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"path"
 	"strings"
+
+	"walrelay/internal/commalist"
 )
 
 // patterns is the parsed ROUTER_TOPIC_ALLOW. An empty list allows every topic.
@@ -14,12 +16,7 @@ type patterns []string
 func parsePatterns(s string) (patterns, []error) {
 	var all patterns
 	var errs []error
-	for pattern := range strings.SplitSeq(s, ",") {
-		pattern = strings.TrimSpace(pattern)
-		if pattern == "" {
-			continue
-		}
-
+	for _, pattern := range commalist.Split(s) {
 		if _, err := path.Match(pattern, ""); err != nil || strings.ContainsAny(pattern, "{}/ ") {
 			errs = append(errs, fmt.Errorf("ROUTER_TOPIC_ALLOW: %s is not a valid topic pattern: use for example orders.* or *.created", clip(pattern)))
 			continue

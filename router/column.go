@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/internal/commalist"
 	"walrelay/internal/spelling"
 	"walrelay/outbox"
 )
@@ -101,12 +102,7 @@ type field struct {
 func parseFields(s, setting string, cols *columns) ([]field, []error) {
 	var fields []field
 	var errs []error
-	for entry := range strings.SplitSeq(s, ",") {
-		entry = strings.TrimSpace(entry)
-		if entry == "" {
-			continue
-		}
-
+	for _, entry := range commalist.Split(s) {
 		name, value, found := strings.Cut(entry, "=")
 		name = strings.TrimSpace(name)
 		value = strings.TrimSpace(value)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"walrelay/internal/commalist"
 	"walrelay/outbox/identity"
 )
 
@@ -173,12 +174,7 @@ func parseTopicMap(s string) (topicMap, []error) {
 	var errs []error
 	topics := make(topicMap)
 	written := make(map[mapKey]string)
-	for entry := range strings.SplitSeq(s, ",") {
-		entry = strings.TrimSpace(entry)
-		if entry == "" {
-			continue
-		}
-
+	for _, entry := range commalist.Split(s) {
 		left, topic, found := strings.Cut(entry, "=")
 		left = strings.TrimSpace(left)
 		topic = strings.TrimSpace(topic)

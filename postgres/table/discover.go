@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/commalist"
 	"walrelay/outbox"
 	"walrelay/postgres"
 )
@@ -61,9 +61,5 @@ func FormatNames(tables []outbox.Table) string {
 	for _, t := range tables {
 		names = append(names, t.String())
 	}
-
-	if len(names) > maxNames {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
-	}
-	return strings.Join(names, ", ")
+	return commalist.Join(names, maxNames)
 }

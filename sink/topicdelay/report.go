@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"walrelay/internal/commalist"
 )
 
 // Many is the number of missing topics above which a bug in their names is the likely cause. Advice lists no more topics.
@@ -117,10 +119,4 @@ func PartitionAdvice(err error, forOutage string) string {
 func First(topics []string) []string { return topics[:min(len(topics), Many)] }
 
 // List names the first topics, and counts the rest.
-func List(topics []string) string {
-	text := strings.Join(First(topics), ", ")
-	if len(topics) > Many {
-		text += fmt.Sprintf(" and %d more", len(topics)-Many)
-	}
-	return text
-}
+func List(topics []string) string { return commalist.Join(topics, Many) }

@@ -9,8 +9,8 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/advice"
-	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/decoder"
+	"walrelay/internal/commalist"
 	"walrelay/outbox/identity"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
@@ -76,17 +76,17 @@ func (c *cluster) topicChecklist() {
 
 	fix := do("use at least 3 brokers, and give each topic 3 replicas and min.insync.replicas=2")
 	if len(single) > 0 {
-		c.todo("replication", "one broker failure can lose events, because the replication factor is 1 for "+printer.List(single, maxListed), fix)
+		c.todo("replication", "one broker failure can lose events, because the replication factor is 1 for "+commalist.Join(single, maxListed), fix)
 	}
 	if len(unsynced) > 0 {
-		c.todo("replication", "one broker failure can lose events, because min.insync.replicas is 1 for "+printer.List(unsynced, maxListed), fix)
+		c.todo("replication", "one broker failure can lose events, because min.insync.replicas is 1 for "+commalist.Join(unsynced, maxListed), fix)
 	}
 }
 
 // auditChecklist reports the topics that the relay's user may not read.
 func (c *cluster) auditChecklist(denied []string) {
 	if len(denied) > 0 && c.cfg.Relay.AfterPublish != checkpoint.Delete { // which leaves no rows to audit
-		c.todo("audit", "walrelay audit cannot read "+printer.List(denied, maxListed)+", so it could not find a missing event",
+		c.todo("audit", "walrelay audit cannot read "+commalist.Join(denied, maxListed)+", so it could not find a missing event",
 			do("grant the relay's user the Read ACL on the topics, or run audits as another user"))
 	}
 }

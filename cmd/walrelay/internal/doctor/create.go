@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 	"walrelay/postgres/state"
 	"walrelay/relay/maintenance"
 	"walrelay/sink/newtopic"
@@ -88,7 +88,7 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 	}
 
 	if good && guess {
-		c.ok(check, "the relay can create topics (validated with %s)", printer.List(namesOf(missing), maxListed))
+		c.ok(check, "the relay can create topics (validated with %s)", commalist.Join(namesOf(missing), maxListed))
 	}
 
 	return good

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 	"walrelay/internal/timing"
 	"walrelay/relay"
 	"walrelay/router"
@@ -193,7 +194,7 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 	}
 
 	if c.unreachable == 0 {
-		c.ok(check, "%s at %s", printer.Count(len(nodes), "broker"), printer.List(advertised, maxListed))
+		c.ok(check, "%s at %s", printer.Count(len(nodes), "broker"), commalist.Join(advertised, maxListed))
 		c.ok("login", "%s", c.login())
 	}
 

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 	"walrelay/postgres/state"
 	"walrelay/sink/keysample"
 )
@@ -35,7 +35,7 @@ func (c *cluster) checkPartitioner(topics []topic, sample *recordSample) {
 	}
 
 	if len(denied) > 0 {
-		c.skip(check, "not checked without the Read ACL on "+printer.List(denied, maxListed))
+		c.skip(check, "not checked without the Read ACL on "+commalist.Join(denied, maxListed))
 	}
 	if len(readable) == 0 {
 		return
@@ -72,10 +72,10 @@ func (c *cluster) checkPartitioner(topics []topic, sample *recordSample) {
 	}
 
 	if len(matching) > 0 {
-		c.ok(check, "%s matches the recent records of %s", configured, printer.List(matching, maxListed))
+		c.ok(check, "%s matches the recent records of %s", configured, commalist.Join(matching, maxListed))
 	}
 	if len(inconclusive) > 0 {
-		c.skip(check, "too few keys to identify the partitioner of "+printer.List(inconclusive, maxListed))
+		c.skip(check, "too few keys to identify the partitioner of "+commalist.Join(inconclusive, maxListed))
 	}
 }
 

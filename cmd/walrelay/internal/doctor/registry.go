@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"strings"
 
-	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 	"walrelay/sink/registry"
 )
 
@@ -51,6 +51,6 @@ func (c *checker) registry(ctx context.Context, r routes) {
 	}
 
 	if len(usable) > 0 {
-		c.ok(check, "the schema registry has a schema for %s", printer.List(usable, maxListed))
+		c.ok(check, "the schema registry has a schema for %s", commalist.Join(usable, maxListed))
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/decoder"
+	"walrelay/internal/commalist"
 	"walrelay/outbox"
 	"walrelay/outbox/identity"
 	"walrelay/postgres"
@@ -90,7 +91,7 @@ func (d *database) route(ctx context.Context) routes {
 		d.warn(check, "rows cannot be read: "+err.Error())
 	case len(found.topics) > 0:
 		slices.Sort(found.topics)
-		d.ok(check, "rows are routed to %s", printer.List(found.topics, maxListed))
+		d.ok(check, "rows are routed to %s", commalist.Join(found.topics, maxListed))
 		return found
 	}
 

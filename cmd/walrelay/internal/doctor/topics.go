@@ -14,6 +14,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/cli"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 	"walrelay/sink"
 	"walrelay/sink/kafkameta"
 )
@@ -42,11 +43,11 @@ func (c *cluster) topics(ctx context.Context, r routes) *recordSample {
 
 	names := r.topics[:min(len(r.topics), maxTopics)]
 	if rest := r.topics[len(names):]; len(rest) > 0 {
-		c.skip(check, fmt.Sprintf("only the first %d topics are checked, not %s", maxTopics, printer.List(rest, maxListed)))
+		c.skip(check, fmt.Sprintf("only the first %d topics are checked, not %s", maxTopics, commalist.Join(rest, maxListed)))
 	}
 
 	if r.guess {
-		c.skip(check, "no rows from which to determine the topics: only the example "+printer.List(names, maxListed)+" is checked")
+		c.skip(check, "no rows from which to determine the topics: only the example "+commalist.Join(names, maxListed)+" is checked")
 	}
 
 	metadata, err := c.describe(ctx, names)
@@ -85,10 +86,10 @@ func (c *cluster) topics(ctx context.Context, r routes) *recordSample {
 	good = c.create(ctx, missing, r.guess) && good
 	if good && !r.guess {
 		if len(existing) > 0 {
-			c.ok(check, "the relay can write to %s", printer.List(namesOf(existing), maxListed))
+			c.ok(check, "the relay can write to %s", commalist.Join(namesOf(existing), maxListed))
 		}
 		if len(missing) > 0 {
-			c.ok(check, "the relay can create %s", printer.List(namesOf(missing), maxListed))
+			c.ok(check, "the relay can create %s", commalist.Join(namesOf(missing), maxListed))
 		}
 	}
 

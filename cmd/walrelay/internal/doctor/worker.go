@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 	"walrelay/outbox/identity"
 	"walrelay/postgres/state"
 )
@@ -21,7 +22,7 @@ const (
 // those that an earlier publisher, such as a polling worker, has sent.
 func (c *cluster) compareRecords(ctx context.Context, s *recordSample) {
 	if len(s.denied) > 0 && len(c.rows) > 0 {
-		c.skip(recordsCheck, "not compared with those of an earlier publisher without the Read ACL on "+printer.List(s.denied, maxListed))
+		c.skip(recordsCheck, "not compared with those of an earlier publisher without the Read ACL on "+commalist.Join(s.denied, maxListed))
 	}
 	if s.err != nil {
 		c.skip(recordsCheck, "not compared with those of an earlier publisher: cannot read existing records: "+s.err.Error())
@@ -58,7 +59,7 @@ func (c *cluster) compareRecords(ctx context.Context, s *recordSample) {
 		delete(uncompared, p.row.topic)
 	}
 	if len(uncompared) > 0 {
-		c.skip(recordsCheck, "nothing was compared on "+printer.List(slices.Sorted(maps.Keys(uncompared)), maxListed)+
+		c.skip(recordsCheck, "nothing was compared on "+commalist.Join(slices.Sorted(maps.Keys(uncompared)), maxListed)+
 			": the recent records of another producer match no recent row. If your worker wrote them, compare one with the preview of walrelay inspect")
 	}
 }
@@ -77,7 +78,7 @@ func (c *checker) reportDifference(pairs []pair, text string, part func(*record)
 
 	example := pairs[0]
 	text += fmt.Sprintf(". This affects %s of %s, such as row %s", printer.Count(len(pairs), "recent event"),
-		printer.List(slices.Sorted(maps.Keys(types)), maxEventTypes), printer.Word(example.row.id))
+		commalist.Join(slices.Sorted(maps.Keys(types)), maxEventTypes), printer.Word(example.row.id))
 	if r := example.record; r != nil {
 		text += fmt.Sprintf(" (topic %s, partition %d, offset %d)", r.topic, r.partition, r.offset)
 	}
@@ -100,7 +101,7 @@ func topicsOf(pairs []pair) string {
 	for _, same := range groupBy(pairs, func(p pair) string { return p.row.topic }) {
 		names = append(names, same[0].row.topic)
 	}
-	return printer.List(names, maxListed)
+	return commalist.Join(names, maxListed)
 }
 
 // compareTopics also compares the partitions that rows choose. checkPartitioner compares those that keys determine.

@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
-	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
@@ -130,7 +130,7 @@ ORDER BY 1`, d.server.TableOID, triggerBit, ruleType)
 	case err != nil:
 		d.warn(check, "cannot list triggers and rules: "+err.Error())
 	case len(names) > 0:
-		d.warn(check, fmt.Sprintf("%s may reject the relay's %s, which could not be tested: %s", printer.List(names, maxListed), verb, why),
+		d.warn(check, fmt.Sprintf("%s may reject the relay's %s, which could not be tested: %s", commalist.Join(names, maxListed), verb, why),
 			do("run walrelay doctor again when the table has an unlocked row"))
 	default:
 		d.skip(check, fmt.Sprintf("the relay's %s could not be tested: %s", verb, why))

@@ -11,6 +11,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 )
 
 const (
@@ -115,7 +116,7 @@ func (e event) readers() string {
 		for _, group := range e.NotReadBy {
 			names = append(names, printer.Word(group))
 		}
-		return printer.List(names, shownGroups)
+		return commalist.Join(names, shownGroups)
 	case len(e.PassedBy) == 0:
 		return "no group visible"
 	}

@@ -17,6 +17,7 @@ import (
 	"walrelay/cmd/walrelay/internal/deadletters/display"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/progress"
+	"walrelay/internal/commalist"
 	"walrelay/postgres/deadletter"
 )
 
@@ -29,7 +30,7 @@ func (f *flags) discard(ctx context.Context, cmd *cobra.Command, s store) error 
 
 	// Consumers of one topic store the same ids and keys, and seldom fail for the same reason.
 	if consumers := consumersOf(selected); len(consumers) > 1 && len(f.filter.consumers) == 0 {
-		return cli.Usagef("the events belong to several consumers: add --consumer with one or more of %s", printer.List(consumers, display.MaxResultLines))
+		return cli.Usagef("the events belong to several consumers: add --consumer with one or more of %s", commalist.Join(consumers, display.MaxResultLines))
 	}
 
 	out := cmd.OutOrStdout()

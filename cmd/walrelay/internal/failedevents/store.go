@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/commalist"
 	"walrelay/outbox"
 	"walrelay/postgres"
 )
@@ -175,7 +175,7 @@ func (s store) missingInboxError(ctx context.Context) error {
 
 	missing := fmt.Sprintf("database %q has no inbox %s", s.conn.Config().Database, s.inbox)
 	if len(others) > 0 {
-		return fmt.Errorf("%s: add --table with one of %s", missing, printer.List(others, 5))
+		return fmt.Errorf("%s: add --table with one of %s", missing, commalist.Join(others, 5))
 	}
 	return errors.Join(fmt.Errorf("%s: set DATABASE_URL to the consumer's database, or install the inbox with walrelay migrate inbox%s",
 		missing, tableFlag(s.inbox)), err)

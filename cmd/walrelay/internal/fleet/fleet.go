@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/config"
+	"walrelay/internal/commalist"
 	"walrelay/runner/supervisor"
 )
 
@@ -111,5 +111,5 @@ func (e *tablesError) Unwrap() []error { return e.causes }
 
 // Names lists the first few names and counts the rest.
 func Names(names []string) string {
-	return printer.List(names, 10)
+	return commalist.Join(names, 10)
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"regexp"
 	"strings"
+
+	"walrelay/internal/commalist"
 )
 
 // translateEventRouter translates the event router with the given property prefix.
@@ -140,7 +142,7 @@ func (t *translation) translatePlacements(p *pipeline, prefix string) {
 		strictKey = missing
 	}
 
-	for _, entry := range splitList(c.use(key, "", target)) {
+	for _, entry := range commalist.Split(c.use(key, "", target)) {
 		parts := strings.Split(entry, ":")
 		for i := range parts {
 			parts[i] = strings.TrimSpace(parts[i])

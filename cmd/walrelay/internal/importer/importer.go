@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/config"
+	"walrelay/internal/commalist"
 	"walrelay/outbox"
 )
 
@@ -222,7 +223,7 @@ func (t *translation) translateModes() {
 		c.classify("exactly.once.support", manual, "the worker decides: add --worker FILE, or set RELAY_DELIVERY")
 	}
 
-	if slices.Contains(splitList(c.use("skipped.operations", "", "only inserts are published")), "c") {
+	if slices.Contains(commalist.Split(c.use("skipped.operations", "", "only inserts are published")), "c") {
 		c.refuse("skipped.operations", "skips inserts, which walrelay publishes")
 	}
 	if c.has("database.server.name") && !c.has("topic.prefix") {

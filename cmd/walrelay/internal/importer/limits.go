@@ -5,6 +5,8 @@ import (
 	"regexp"
 
 	"go.yaml.in/yaml/v3"
+
+	"walrelay/internal/commalist"
 )
 
 // The time to read and translate a file grows faster than these counts.
@@ -55,12 +57,12 @@ func (f *File) checkLists() error {
 	tables := 0
 	for _, c := range f.connectors {
 		for _, key := range c.keys("") {
-			if expandedList.MatchString(key) && len(splitList(c.peek(key))) > maxEntries {
+			if expandedList.MatchString(key) && len(commalist.Split(c.peek(key))) > maxEntries {
 				return fmt.Errorf("%s has more than %d entries: keep only those of the outbox", expandedList.FindString(key), maxEntries)
 			}
 		}
 
-		tables += max(1, len(splitList(c.peek("table.include.list"))), len(splitList(c.peek("table.whitelist"))))
+		tables += max(1, len(commalist.Split(c.peek("table.include.list"))), len(commalist.Split(c.peek("table.whitelist"))))
 		if tables > maxEntries {
 			return fmt.Errorf("the connectors have more than %d tables: import them separately", maxEntries)
 		}

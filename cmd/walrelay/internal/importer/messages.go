@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/internal/commalist"
 	"walrelay/outbox"
 	"walrelay/postgres"
 )
@@ -28,7 +29,7 @@ func messageTable() outbox.Table { return outbox.Table{Schema: "public", Name: "
 // input for the event router.
 func (t *translation) decodesMessages() bool {
 	c := t.connector
-	return slices.ContainsFunc(splitList(c.peek("transforms")), func(alias string) bool { return c.peek("transforms."+alias+".type") == decodeClass })
+	return slices.ContainsFunc(commalist.Split(c.peek("transforms")), func(alias string) bool { return c.peek("transforms."+alias+".type") == decodeClass })
 }
 
 // translateMessages adds the connector's logical messages to the pipeline of its outbox table, or to
@@ -126,7 +127,7 @@ var literalPrefix = regexp.MustCompile(`^\^?((?:[\w-]|\\?\.|\\-|\[\.\])+)\$?$`)
 func (t *translation) messagePrefix() string {
 	const key = "message.prefix.include.list"
 	c := t.connector
-	patterns := splitList(c.use(key, "", prefixSetting))
+	patterns := commalist.Split(c.use(key, "", prefixSetting))
 	c.classify("message.prefix.exclude.list", notNeeded, "walrelay reads only the prefix in "+key)
 
 	if len(patterns) == 0 {

@@ -152,14 +152,3 @@ func (s *propertySet) keys(prefix string) []string {
 	slices.Sort(keys)
 	return keys
 }
-
-// splitList returns the non-empty entries of a comma-separated list.
-func splitList(list string) (entries []string) {
-	for entry := range strings.SplitSeq(list, ",") {
-		entry = strings.TrimSpace(entry)
-		if entry != "" {
-			entries = append(entries, entry)
-		}
-	}
-	return entries
-}

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"walrelay/internal/commalist"
 )
 
 // translateSecurity translates the producer's TLS and SASL options. If the protocol is unknown, as it is
@@ -46,7 +48,7 @@ func (t *translation) translateTLS(options *propertySet) {
 	}
 
 	for _, option := range []string{"ssl.enabled.protocols", "ssl.protocol"} {
-		switch versions := splitList(options.peek(option)); {
+		switch versions := commalist.Split(options.peek(option)); {
 		case option == "ssl.enabled.protocols" && slices.Equal(versions, []string{"TLSv1.3"}):
 			t.common["KAFKA_TLS_MIN_VERSION"] = "1.3"
 			options.classify(option, translated, "KAFKA_TLS_MIN_VERSION")

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"walrelay/internal/commalist"
 )
 
 // serverKey is the prefix under which a set keeps each of Debezium Server's own properties. Those
@@ -115,7 +117,7 @@ func (s *propertySet) resolveProfiles(values map[string]string, dotted func(stri
 		switch profiles, rest, _ := strings.Cut(name, "."); {
 		case !strings.HasPrefix(name, "%"):
 			general[name] = p
-		case slices.Contains(splitList(profiles[1:]), "prod"):
+		case slices.Contains(commalist.Split(profiles[1:]), "prod"):
 			production[rest] = p
 		}
 	}

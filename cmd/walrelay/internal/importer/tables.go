@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"walrelay/internal/commalist"
 	"walrelay/outbox"
 )
 
@@ -33,7 +34,7 @@ func (t *translation) capturedTables(ctx context.Context) (tables []outbox.Table
 		c.refuse(include, "is not set, so the tables are unknown: set DATABASE_URL, or list the outbox tables")
 	}
 
-	for _, pattern := range splitList(c.peek(include)) {
+	for _, pattern := range commalist.Split(c.peek(include)) {
 		m := literalTable().FindStringSubmatch(pattern)
 		switch {
 		case m == nil && t.db == nil:
@@ -62,7 +63,7 @@ func (t *translation) capturedTables(ctx context.Context) (tables []outbox.Table
 		{c.either("schema.include.list", "schema.whitelist"), schemaOf, false},
 		{c.either("schema.exclude.list", "schema.blacklist"), schemaOf, true},
 	} {
-		patterns := splitList(c.use(filter.key, "", "OUTBOX_TABLE"))
+		patterns := commalist.Split(c.use(filter.key, "", "OUTBOX_TABLE"))
 		if re := t.compile(filter.key, "(?i)"+strings.Join(patterns, "|")); re != nil && len(patterns) > 0 {
 			tables = slices.DeleteFunc(tables, func(table outbox.Table) bool { return re.MatchString(filter.subject(table)) == filter.excludes })
 		}
@@ -85,7 +86,7 @@ var heartbeatTarget = regexp.MustCompile(`(?i)\b(?:insert\s+into|update)\s+([\w.
 
 // auxiliary reports whether Debezium captures a table only for its own signals or heartbeats.
 func (t *translation) auxiliary(table outbox.Table) bool {
-	names := splitList(t.connector.peek("signal.data.collection"))
+	names := commalist.Split(t.connector.peek("signal.data.collection"))
 	// A heartbeat query can also write to the outbox itself, which must not be left out.
 	if m := heartbeatTarget.FindStringSubmatch(t.connector.peek("heartbeat.action.query")); m != nil && strings.Contains(strings.ToLower(m[1]), "heartbeat") {
 		names = append(names, strings.ReplaceAll(m[1], `"`, ""))

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"walrelay/internal/commalist"
 )
 
 const (
@@ -17,7 +19,7 @@ const (
 // reports whether they are routed as outbox events.
 func (t *translation) translateTransforms(p *pipeline) (routed bool) {
 	c := t.connector
-	for _, alias := range splitList(c.use("transforms", "", "ROUTER_FORMAT")) {
+	for _, alias := range commalist.Split(c.use("transforms", "", "ROUTER_FORMAT")) {
 		prefix := "transforms." + alias + "."
 		if !t.applies(p, prefix) {
 			continue
@@ -67,7 +69,7 @@ func (t *translation) translateTransforms(p *pipeline) (routed bool) {
 }
 
 func onlyContextHeaders(list string) bool {
-	return !slices.ContainsFunc(splitList(list), func(name string) bool { return !strings.HasPrefix(name, "__debezium.context.") })
+	return !slices.ContainsFunc(commalist.Split(list), func(name string) bool { return !strings.HasPrefix(name, "__debezium.context.") })
 }
 
 // sourceTopic returns the topic of a pipeline's records before any transform.
