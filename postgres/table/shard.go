@@ -16,6 +16,14 @@ import (
 	"walrelay/postgres/state/shardrow"
 )
 
+// KeyColumns returns the mappings of which the first that is not NULL is a row's record key.
+func (o *Outbox) KeyColumns() []string {
+	if o.IgnoresPartitionKey {
+		return []string{o.Columns.AggregateID}
+	}
+	return []string{o.Columns.PartitionKey, o.Columns.AggregateID}
+}
+
 // ShardKeySQL returns the record key of a row as an SQL expression of type text. It is valid in a
 // publication's row filter.
 func (o *Outbox) ShardKeySQL(info Info) (string, error) { return o.ShardKeyOfSQL(info, "") }

@@ -114,10 +114,7 @@ func entitySQL(o *table.Outbox, info table.Info) string {
 		return list
 	}
 
-	keys := texts(o.Columns.PartitionKey, o.Columns.AggregateID)
-	if o.IgnoresPartitionKey {
-		keys = texts(o.Columns.AggregateID)
-	}
+	keys := texts(o.KeyColumns()...)
 	if len(keys) == 0 {
 		return ""
 	}

@@ -115,7 +115,7 @@ func (f *finder) readRows(ctx context.Context, q rowQuery) ([]*eventRow, error) 
 	eventID, _, _ := rd.EventKey()
 	sql := fmt.Sprintf(`/* walrelay:event-rows */
 select %s, t.%s::text, coalesce(t.%s::text, ''), %s, %s, %s, (%s) is true, (%s) is true, (%s) is true, (%s) is true from %s t where %s order by %s limit %d`,
-		count, rd.ID, eventID, shown(rd.Outbox.Columns.EventType), shown(rd.KeyColumns()...), rd.Micros("t"), rd.Outbox.PendingSQL(rd.Server), published,
+		count, rd.ID, eventID, shown(rd.Outbox.Columns.EventType), shown(rd.Outbox.KeyColumns()...), rd.Micros("t"), rd.Outbox.PendingSQL(rd.Server), published,
 		discarded, deadLettered, cmp.Or(q.from, rd.Outbox.Table.SQL()), q.where, q.order, q.limit)
 
 	rows, _ := rd.Conn.Query(ctx, sql, pgx.QueryExecModeExec) // CollectRows returns the error

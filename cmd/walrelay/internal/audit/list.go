@@ -138,7 +138,7 @@ func (f *finder) showSlowSearch(ctx context.Context, q Query) (stop func()) {
 	case q.EventID != "":
 		indexed, _, _ = rd.EventKey()
 	case q.Key != "":
-		indexed = rd.TextSQL("", rd.KeyColumns()...)
+		indexed = rd.TextSQL("", rd.Outbox.KeyColumns()...)
 	case q.AggregateID != "":
 		indexed = rd.TextSQL("", rd.Outbox.Columns.AggregateID)
 	}

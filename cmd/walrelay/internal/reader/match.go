@@ -29,7 +29,7 @@ func (m Match) SQL(r *Reader) (string, error) {
 		value, setting string
 		columns        []string
 	}{
-		{m.Key, "OUTBOX_COLUMN_PARTITION_KEY or OUTBOX_COLUMN_AGGREGATE_ID", r.KeyColumns()},
+		{m.Key, "OUTBOX_COLUMN_PARTITION_KEY or OUTBOX_COLUMN_AGGREGATE_ID", r.Outbox.KeyColumns()},
 		{m.AggregateType, "OUTBOX_COLUMN_AGGREGATE_TYPE", []string{c.AggregateType}},
 		{m.AggregateID, "OUTBOX_COLUMN_AGGREGATE_ID", []string{c.AggregateID}},
 		{m.EventType, "OUTBOX_COLUMN_EVENT_TYPE", []string{c.EventType}},
@@ -40,7 +40,7 @@ func (m Match) SQL(r *Reader) (string, error) {
 
 		if r.TextSQL("", f.columns...) == "" {
 			remedy := "filter by time or event id"
-			if r.TextSQL("", r.KeyColumns()...) != "" {
+			if r.TextSQL("", r.Outbox.KeyColumns()...) != "" {
 				remedy = "filter by --key, time or event id"
 			}
 			return "", &postgres.FatalError{
@@ -72,14 +72,6 @@ func (r *Reader) equalsSQL(value string, mappings []string) string {
 		}
 	}
 	return isSpelled(mappings...) + " and coalesce(" + strings.Join(each, ", ") + ")"
-}
-
-// KeyColumns returns the mappings of which the first that is not NULL is a row's record key.
-func (r *Reader) KeyColumns() []string {
-	if r.Outbox.IgnoresPartitionKey {
-		return []string{r.Outbox.Columns.AggregateID}
-	}
-	return []string{r.Outbox.Columns.PartitionKey, r.Outbox.Columns.AggregateID}
 }
 
 // TextSQL returns the first of the mapped values that is not NULL, as text that an index can hold. prefix precedes each
