@@ -52,14 +52,3 @@ func Probe(ctx context.Context, conn *pgconn.PgConn, setup, sql string) (*pgconn
 	}
 	return nil, err
 }
-
-// WithGracePeriod returns a context that is cancelled d after ctx. It lets cleanup outlive ctx
-// without hanging on a dead network.
-func WithGracePeriod(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
-	later, end := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() {
-		timer := time.AfterFunc(d, end)
-		context.AfterFunc(later, func() { timer.Stop() })
-	})
-	return later, func() { stop(); end() }
-}

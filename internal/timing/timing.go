@@ -34,3 +34,14 @@ func Every(ctx context.Context, interval time.Duration, check func(context.Conte
 	})
 	return checked, func() error { cancel(); return group.Wait() }
 }
+
+// WithGracePeriod returns a context that is cancelled d after ctx. It lets cleanup outlive ctx
+// without hanging on a dead network.
+func WithGracePeriod(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	later, end := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		timer := time.AfterFunc(d, end)
+		context.AfterFunc(later, func() { timer.Stop() })
+	})
+	return later, func() { stop(); end() }
+}

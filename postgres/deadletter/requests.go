@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/shard"
 	"walrelay/postgres/state"
@@ -98,7 +99,7 @@ func (st Store) storeRequest(ctx context.Context, conn *pgx.Conn, write func() (
 		return err
 	}
 
-	committing, committed := postgres.WithGracePeriod(ctx, commitGrace)
+	committing, committed := timing.WithGracePeriod(ctx, commitGrace)
 	defer committed()
 	if err := tx.Commit(committing); err != nil {
 		return fmt.Errorf("%w: %w", ErrUnknownResult, err)
@@ -127,7 +128,7 @@ func (a *Admin) SetPause(ctx context.Context, pause bool, topics []string) error
 		return &postgres.FatalError{Reason: why}
 	}
 
-	storing, stored := postgres.WithGracePeriod(ctx, commitGrace)
+	storing, stored := timing.WithGracePeriod(ctx, commitGrace)
 	defer stored()
 	err := state.For(&a.outbox).RequestTablePause(storing, a.conn, a.info, pause, topics)
 	if err != nil && a.conn.IsClosed() {

@@ -97,7 +97,7 @@ func CreateTemporary(ctx context.Context, repl *pgconn.PgConn, name string, log 
 // A cancel request that arrives before the statement has no effect, so it is repeated until stop is
 // called. Once stop returns, no request can hit the next statement.
 func cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn, grace time.Duration, log *slog.Logger) (cleanupCtx context.Context, stop func()) {
-	cleanupCtx, release := postgres.WithGracePeriod(ctx, grace)
+	cleanupCtx, release := timing.WithGracePeriod(ctx, grace)
 	running, end := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan struct{})
 	go func() {
