@@ -151,3 +151,6 @@ func IsTimeout(err error) bool {
 func IsShutdown(err error) bool {
 	return HasCode(err, pgerrcode.AdminShutdown, pgerrcode.CrashShutdown, pgerrcode.CannotConnectNow)
 }
+
+// IsAnswer reports whether a running server has sent the error, and thereby refused a statement or a connection.
+func IsAnswer(err error) bool { return errors.As(err, new(*pgconn.PgError)) && !IsShutdown(err) }

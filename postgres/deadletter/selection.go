@@ -27,8 +27,11 @@ type Group struct {
 }
 
 // Groups returns the groups of the selection, largest first.
-func (s Selection) Groups() (groups []Group) {
-	for g, rows := range s.groups {
+func (s Selection) Groups() []Group { return SortGroups(s.groups) }
+
+// SortGroups sets the Rows of each key to its count, and returns the groups, largest first.
+func SortGroups(counts map[Group]int) (groups []Group) {
+	for g, rows := range counts {
 		g.Rows = rows
 		groups = append(groups, g)
 	}

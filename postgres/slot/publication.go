@@ -3,13 +3,11 @@ package slot
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/outbox"
 	"walrelay/postgres"
@@ -46,7 +44,7 @@ func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, status S
 		}
 
 		if _, err := postgres.QuerySimple(ctx, sql.PgConn(), create); err != nil {
-			if _, fromServer := errors.AsType[*pgconn.PgError](err); !fromServer || postgres.IsLockTimeout(err) || postgres.IsShutdown(err) {
+			if !postgres.IsAnswer(err) || postgres.IsLockTimeout(err) {
 				return fmt.Errorf("create publication %q: %w", m.Names.Publication(), err)
 			}
 

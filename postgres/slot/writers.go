@@ -34,7 +34,7 @@ func (w Writer) String() string {
 		text += fmt.Sprintf(", application %q", w.application)
 	}
 	if w.since != nil {
-		text += ", open since " + w.since.UTC().Format("2006-01-02 15:04:05") + " UTC"
+		text += ", open since " + w.since.UTC().Format(time.DateTime) + " UTC"
 	}
 	return text
 }

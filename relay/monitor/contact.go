@@ -2,13 +2,10 @@ package monitor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/postgres"
 )
@@ -63,14 +60,9 @@ func (l *contactLog) end(s *sample, err error) {
 	case err == nil:
 		l.mu.asked = time.Time{}
 		l.mu.answered = lastOf(l.mu.answered, s.Answered)
-	case isAnswer(err):
+	case postgres.IsAnswer(err):
 		l.mu.answered = time.Now()
 	}
-}
-
-// isAnswer reports whether a running server has sent the error.
-func isAnswer(err error) bool {
-	return errors.As(err, new(*pgconn.PgError)) && !postgres.IsShutdown(err)
 }
 
 func lastOf(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }

@@ -132,7 +132,7 @@ func (smp *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, be
 		s, err = smp.read(ctx)
 		return err
 	})
-	smp.unanswered = err != nil && !isAnswer(err)
+	smp.unanswered = err != nil && !postgres.IsAnswer(err)
 	if err != nil || s.Failed[backlogAge] != nil {
 		smp.backlog.interrupted = true
 	}

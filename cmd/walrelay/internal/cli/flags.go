@@ -26,7 +26,7 @@ func (f *TimeFlag) Set(text string) error {
 		return nil
 	}
 
-	for _, layout := range []string{"2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02T15:04", "2006-01-02 15:04"} {
+	for _, layout := range []string{"2006-01-02T15:04:05", time.DateTime, "2006-01-02T15:04", "2006-01-02 15:04"} {
 		if _, err := time.Parse(layout, text); err == nil {
 			return fmt.Errorf("the time zone is missing: write '%s UTC', or append an offset such as +01", text)
 		}

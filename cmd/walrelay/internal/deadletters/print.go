@@ -133,7 +133,7 @@ func showDeadLetter(ctx context.Context, w io.Writer, program string, admin *dea
 func properties(l deadletter.Entry, blocked int) [][2]string {
 	var tried, blocks string
 	if l.Reason == settle.Poison {
-		tried = fmt.Sprintf("%s, last %s UTC", printer.Count(l.Attempts, "time"), l.TriedAt.UTC().Format(display.SecondLayout))
+		tried = fmt.Sprintf("%s, last %s UTC", printer.Count(l.Attempts, "time"), l.TriedAt.UTC().Format(time.DateTime))
 	}
 	if blocked > 0 {
 		blocks = printer.Count(blocked, "row")

@@ -1,14 +1,12 @@
 package failedevents
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"slices"
-	"strings"
 	"sync/atomic"
 
 	"github.com/spf13/cobra"
@@ -78,20 +76,12 @@ func consumersOf(events []*event) []string {
 }
 
 // groups counts the events by reason and topic, largest first.
-func groups(events []*event) (all []deadletter.Group) {
+func groups(events []*event) []deadletter.Group {
 	counts := make(map[deadletter.Group]int)
 	for _, e := range events {
 		counts[deadletter.Group{Reason: e.Reason, Topic: e.Topic}]++
 	}
-
-	for g, n := range counts {
-		g.Rows = n
-		all = append(all, g)
-	}
-	slices.SortFunc(all, func(a, b deadletter.Group) int {
-		return cmp.Or(cmp.Compare(b.Rows, a.Rows), cmp.Compare(a.Reason, b.Reason), strings.Compare(a.Topic, b.Topic))
-	})
-	return all
+	return deadletter.SortGroups(counts)
 }
 
 // unblocked returns the number of events that remain of the keys whose first event is selected.

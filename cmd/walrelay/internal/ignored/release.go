@@ -47,13 +47,7 @@ last release had --always. The command writes to walrelay_state, so run it with 
 				return err
 			}
 
-			conn, err := postgres.Connect(cmd.Context(), o.Database, 0)
-			if err != nil {
-				return err
-			}
-			defer postgres.Close(conn.PgConn())
-
-			return f.release(cmd, conn, o)
+			return o.WithConn(cmd.Context(), func(conn *pgx.Conn, info table.Info) error { return f.release(cmd, conn, o, info) })
 		},
 	}
 
@@ -62,12 +56,8 @@ last release had --always. The command writes to walrelay_state, so run it with 
 	return cmd
 }
 
-func (f flags) release(cmd *cobra.Command, conn *pgx.Conn, o *table.Outbox) error {
+func (f flags) release(cmd *cobra.Command, conn *pgx.Conn, o *table.Outbox, info table.Info) error {
 	ctx := cmd.Context()
-	info, err := o.Describe(ctx, conn)
-	if err != nil {
-		return err
-	}
 	if !info.HasPublishedAt {
 		return fmt.Errorf("table %s is missing or has no column %q, so retention deletes nothing", o.Table, o.Columns.PublishedAt)
 	}

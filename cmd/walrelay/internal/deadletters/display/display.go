@@ -20,8 +20,6 @@ import (
 const (
 	ListLimit      = 50 // the default of --limit for text output
 	MaxResultLines = 20 // how many rows or topics a result lists individually
-
-	SecondLayout = "2006-01-02 15:04:05"
 )
 
 // Key returns a record's key, or a dash if it has none.
@@ -34,7 +32,7 @@ func Key(key *string) string {
 
 // Since formats the time at which a dead letter was stored, with its age.
 func Since(then time.Time) string {
-	return fmt.Sprintf("since %s UTC (%s)", then.UTC().Format(SecondLayout), printer.Ago(then, time.Now()))
+	return fmt.Sprintf("since %s UTC (%s)", then.UTC().Format(time.DateTime), printer.Ago(then, time.Now()))
 }
 
 // Properties prints pairs of a name and a value, and omits those with an empty value.
