@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"walrelay/delivery/batch"
+	"walrelay/internal/pgarray"
 	"walrelay/postgres"
 	"walrelay/postgres/table"
 )
@@ -43,7 +44,7 @@ func (o *oldRows) filter() []byte {
 		ids = append(ids, keys[0])
 		secondaries = append(secondaries, keys[1])
 	}
-	return batch.ArrayLiteral([]string{string(batch.ArrayLiteral(ids)), string(batch.ArrayLiteral(secondaries))})
+	return pgarray.Literal([]string{string(pgarray.Literal(ids)), string(pgarray.Literal(secondaries))})
 }
 
 // inWindowSQL returns the condition that row l is pending and in the window. CASE keeps the planner off the index

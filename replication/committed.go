@@ -210,7 +210,7 @@ func (s *session) awaitCommitted(r *streamedRow, kind *typeState, required bool)
 			return storedRow{unknown: true}, s.resumeReading()
 		case postgres.IsLockTimeout(err):
 			cause = "another transaction has locked the table or one of its partitions"
-		case !required && isRefusal(err):
+		case !required && postgres.IsAnswer(err):
 			if types.pausedUntil.IsZero() {
 				s.log.Info("cannot compare events with their rows: publishing the inserted values", "error", err)
 			}

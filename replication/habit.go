@@ -53,7 +53,7 @@ func (su *startup) probePendingRows(ctx context.Context) error {
 	result, err := postgres.Probe(ctx, su.sql.PgConn(), "SET LOCAL lock_timeout = 100", fmt.Sprintf(`/* walrelay:unchanged-rows */
 SELECT bool_and(cmin::text = '0' AND xmax::text = '0') FROM (SELECT cmin, xmax FROM %s WHERE %s LIMIT 100) r`,
 		su.outbox.Table.SQL(), su.outbox.BacklogSQL(su.info)))
-	if isRefusal(err) {
+	if postgres.IsAnswer(err) {
 		return nil
 	}
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/delivery"
+	"walrelay/internal/pgarray"
 	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/leader"
@@ -186,7 +187,7 @@ func (r *Reader) Read(ctx context.Context, filter []byte) (b *Batch, err error) 
 	columns := len(r.decoder.Columns())
 
 	ids, secondaries := settle.KeyStrings(r.Unsettled)
-	args := [][]byte{ArrayLiteral(ids), strconv.AppendInt(nil, int64(maxRows), 10), strconv.AppendInt(nil, limit, 10), ArrayLiteral(secondaries)}
+	args := [][]byte{pgarray.Literal(ids), strconv.AppendInt(nil, int64(maxRows), 10), strconv.AppendInt(nil, limit, 10), pgarray.Literal(secondaries)}
 	if filter != nil {
 		args = append(args, filter)
 	}
@@ -296,7 +297,7 @@ func (r *Reader) readUnsendable(ctx context.Context, filter []byte, err error) (
 func (r *Reader) readNext(ctx context.Context, filter []byte, list []string) ([][]byte, error) {
 	from := r.query.forFilter(filter)
 	ids, secondaries := settle.KeyStrings(r.Unsettled)
-	args := [][]byte{ArrayLiteral(ids), ArrayLiteral(secondaries)}
+	args := [][]byte{pgarray.Literal(ids), pgarray.Literal(secondaries)}
 	where := strings.ReplaceAll(from.excludingSQL("$1", "$2"), "$5", "$3") + r.table.Marking.GuardSQL("AND")
 	if filter != nil {
 		args = append(args, filter)
@@ -359,14 +360,4 @@ func (r *Reader) checkIdentity(pid, mark []byte) error {
 		return delivery.ErrTableChanged
 	}
 	return nil
-}
-
-// ArrayLiteral formats strings as a PostgreSQL array.
-func ArrayLiteral(all []string) []byte {
-	quoted := make([]string, len(all))
-	escape := strings.NewReplacer(`\`, `\\`, `"`, `\"`)
-	for i, s := range all {
-		quoted[i] = `"` + escape.Replace(s) + `"`
-	}
-	return []byte("{" + strings.Join(quoted, ",") + "}")
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/internal/pgarray"
 	"walrelay/postgres/table"
 	"walrelay/test/harness"
 	"walrelay/test/storetest"
@@ -23,8 +24,8 @@ func TestRowsOfAPoll(t *testing.T) {
 	q.Projection = table.NewProjection(r.Outbox.Columns, q.Columns, 1000)
 
 	// Row 3 is published but not yet marked. The other two of that list share only one key with rows 4 and 5.
-	ids := ArrayLiteral([]string{"3", "4", "99"})
-	events := ArrayLiteral([]string{fmt.Sprintf("%032d", 3), fmt.Sprintf("%032d", 99), fmt.Sprintf("%032d", 5)})
+	ids := pgarray.Literal([]string{"3", "4", "99"})
+	events := pgarray.Literal([]string{fmt.Sprintf("%032d", 3), fmt.Sprintf("%032d", 99), fmt.Sprintf("%032d", 5)})
 	result := r.Conn.PgConn().ExecParams(t.Context(), querySQL(q), [][]byte{ids, []byte("4"), []byte("100000"), events}, nil, nil, nil).Read()
 	storetest.Must(t, result.Err)
 

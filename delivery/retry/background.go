@@ -8,6 +8,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/delivery/batch"
+	"walrelay/internal/pgarray"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/statement"
@@ -68,7 +69,7 @@ func (r *backgroundRetry) fitsOneBatch(ctx context.Context, conn *batch.LockedCo
 		return false, err
 	}
 
-	b, err := reader.Read(ctx, batch.ArrayLiteral(r.paused))
+	b, err := reader.Read(ctx, pgarray.Literal(r.paused))
 	if err != nil {
 		return false, err
 	}
@@ -139,7 +140,7 @@ func (r *backgroundRetry) Close() {
 
 func (r *backgroundRetry) publishBatch(stopCtx, abortCtx context.Context) (delivery.RetryStatus, error) {
 	p := r.pass.publisher
-	b, err := p.Read(abortCtx, batch.ArrayLiteral(r.paused))
+	b, err := p.Read(abortCtx, pgarray.Literal(r.paused))
 	if err != nil {
 		return delivery.RetryFinished, err
 	}

@@ -12,6 +12,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/delivery/batch"
+	"walrelay/internal/pgarray"
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/deadletter/writesql"
@@ -210,7 +211,7 @@ func (rt *Retrier) runRetryPass(stopCtx, abortCtx context.Context, locked *batch
 	began := time.Now()
 	published := rt.batches.Settled.Rows
 
-	filter := batch.ArrayLiteral(paused)
+	filter := pgarray.Literal(paused)
 	for more := true; more; {
 		more, err = r.advance(stopCtx, abortCtx, survey, filter)
 		if err != nil {
