@@ -15,6 +15,7 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/deadletter"
 	"walrelay/postgres/leader"
+	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
@@ -46,7 +47,7 @@ type Guarantee interface {
 
 	// ProgressPolicy returns how often the stream's progress is stored, and whether each write
 	// waits for the server's disk.
-	ProgressPolicy() (interval time.Duration, durable bool)
+	ProgressPolicy() (interval time.Duration, commit state.Commit)
 
 	// AbandonsInvisible reports whether to stop waiting for a published row whose transaction is
 	// still not visible to queries after this long. The row then counts as deleted.
@@ -80,7 +81,9 @@ func (AtLeastOnce) CheckPollingWithoutState(string) error { return nil }
 // redelivers an older event without the newer ones.
 func (AtLeastOnce) SettlesInOrder() bool { return true }
 
-func (AtLeastOnce) ProgressPolicy() (time.Duration, bool) { return time.Second, false }
+func (AtLeastOnce) ProgressPolicy() (time.Duration, state.Commit) {
+	return time.Second, state.CommitAsync
+}
 
 // AbandonsInvisible is true after a minute. By then the commit waits for an unavailable standby, or
 // the server has lost it and may have reused the row id.
@@ -119,7 +122,9 @@ func (ExactlyOnce) SettlesInOrder() bool { return false }
 
 // ProgressPolicy returns a short interval to keep checkpoint records small: each lists all rows
 // published after the position stored in PostgreSQL.
-func (ExactlyOnce) ProgressPolicy() (time.Duration, bool) { return 100 * time.Millisecond, true }
+func (ExactlyOnce) ProgressPolicy() (time.Duration, state.Commit) {
+	return 100 * time.Millisecond, state.CommitLocal
+}
 
 func (ExactlyOnce) AbandonsInvisible(time.Duration) bool { return false }
 

@@ -64,7 +64,7 @@ func (ig *IgnoredRows) Store(ctx context.Context, conn *pgx.Conn, info table.Inf
 		return nil
 	}
 
-	err := state.For(ig.outbox).AddIgnored(ctx, conn, info, rows)
+	err := state.IgnoredOf(ig.outbox).Add(ctx, conn, info, rows)
 	if errors.Is(err, state.ErrLocked) || postgres.IsLockTimeout(err) || postgres.IsUnreadable(err) {
 		return nil
 	}

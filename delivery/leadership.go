@@ -62,7 +62,7 @@ func (l *Leadership) checkContinuity(ctx context.Context, conn *pgx.Conn, info t
 		return nil
 	}
 
-	last, err := state.For(l.outbox).ReadLastLeader(ctx, conn)
+	last, err := state.LastLeaderOf(l.outbox).Read(ctx, conn)
 	if err != nil {
 		return err
 	}
@@ -89,8 +89,7 @@ var errReplaced = errors.New("another relay has become the leader")
 // conn need not hold the advisory lock, so the session may have been replaced without knowing. If it then stored its name
 // again, its next session would not notice the other leader. A session therefore replaces another name at most once.
 func (l *Leadership) Claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, storedFrom func(last state.LastLeader) pglogrepl.LSN) error {
-	t := state.For(l.outbox)
-	last, err := t.ReadLastLeader(ctx, conn)
+	last, err := state.LastLeaderOf(l.outbox).Read(ctx, conn)
 	if err != nil {
 		return err
 	}
@@ -98,7 +97,7 @@ func (l *Leadership) Claim(ctx context.Context, conn *pgx.Conn, tableOID uint32,
 		return errReplaced
 	}
 
-	if err := t.ReplaceLastLeader(ctx, conn, tableOID, last, state.LastLeader{Process: l.process, StoredFrom: storedFrom(last)}); err != nil {
+	if err := state.LastLeaderOf(l.outbox).Replace(ctx, conn, tableOID, last, state.LastLeader{Process: l.process, StoredFrom: storedFrom(last)}); err != nil {
 		return err
 	}
 

@@ -161,7 +161,7 @@ func (s *session) reportLost(ctx context.Context, rows []string, before pglogrep
 	s.log.Error("events are lost: the application deleted their rows before a poll read them", "table", s.outbox.Table.String(),
 		"rows", len(rows), "row", rows[0], "remedy", gap.Remedy(s.outbox.Program))
 
-	err := state.For(s.outbox).WriteGap(ctx, s.conn.Conn, s.info, gap)
+	err := state.GapOf(s.outbox).Write(ctx, s.conn.Conn, s.info, gap)
 	if errors.Is(err, state.ErrLocked) || postgres.IsRefused(s.conn.Conn, err) {
 		return nil // the log and the metric report it
 	}

@@ -35,12 +35,12 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 
 	var loggedAt time.Time
 	for {
-		p, err := state.For(&s.outbox).ReadPause(ctx, conn)
+		p, err := state.PauseOf(&s.outbox).Read(ctx, conn)
 		if err != nil {
 			return err
 		}
 		if p.Unacknowledged {
-			if err := state.For(&s.outbox).AcknowledgePause(ctx, conn); err != nil {
+			if err := state.PauseOf(&s.outbox).Acknowledge(ctx, conn); err != nil {
 				return err
 			}
 			continue // read again: a newer request may have been acknowledged unseen
@@ -93,7 +93,7 @@ func (s *sources) recheckAfterPause(ctx context.Context, conn *pgx.Conn, info ta
 	if err := admission.CheckColumns(info.HasSameColumns(ctx, conn)); err != nil {
 		return err
 	}
-	_, _, err := state.For(&s.outbox).CheckSettings(ctx, conn, info, s.wal != nil)
+	_, err := state.Successor{Outbox: &s.outbox, Streams: s.wal != nil}.Check(ctx, conn, info)
 	return err
 }
 

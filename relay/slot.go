@@ -33,7 +33,7 @@ func (s *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
 
 	s.warnedSlot = true
 	remedy := "if no relay will stream from it again:" + postgres.ShowSQL("%s", slot.DropSQL(name))
-	switch shows, err := state.For(&s.outbox).ReadShows(ctx, conn, table.Info{}); {
+	switch shows, err := state.ReadShows(ctx, conn, &s.outbox, table.Info{}); {
 	case err != nil:
 		remedy = slot.UnknownAdvice(err)
 	case shows == state.ShowsSome:

@@ -173,11 +173,10 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 		return err
 	}
 
-	stored := state.For(&s.outbox)
-	if err := stored.CheckOwnMarks(ctx, conn, info); err != nil {
+	if err := state.CheckOwnMarks(ctx, conn, &s.outbox, info); err != nil {
 		return err
 	}
-	_, why, err := stored.CheckAccess(ctx, conn)
+	_, why, err := state.For(&s.outbox).CheckAccess(ctx, conn)
 	if err != nil {
 		return err
 	}
@@ -185,14 +184,15 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 		return nil
 	}
 
-	if _, _, err := stored.CheckSettings(ctx, conn, info, s.wal != nil); err != nil {
+	successor := state.Successor{Outbox: &s.outbox, Streams: s.wal != nil}
+	if _, err := successor.Check(ctx, conn, info); err != nil {
 		return err
 	}
 	if s.wal == nil {
 		return nil
 	}
 
-	record, _, err := stored.ReadSlot(ctx, conn)
+	record, _, err := state.SlotOf(&s.outbox).Read(ctx, conn)
 	if err != nil {
 		return err
 	}

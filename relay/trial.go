@@ -24,8 +24,14 @@ func (s *sources) renewTrial(ctx context.Context) {
 	}
 
 	err := s.withConn(ctx, func(conn *pgx.Conn) error {
-		open, err := state.For(&s.outbox).RenewTrial(ctx, conn, published)
-		s.tables.InTrial.Store(open)
+		if published {
+			err := state.TrialOf(&s.outbox).End(ctx, conn)
+			s.tables.InTrial.Store(err != nil)
+			return err
+		}
+
+		open, err := state.TrialOf(&s.outbox).Renew(ctx, conn)
+		s.tables.InTrial.Store(open || err != nil)
 		return err
 	})
 	if err != nil { // the session reports connection failures

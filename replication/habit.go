@@ -31,7 +31,7 @@ func (su *startup) loadHabit(ctx context.Context) (err error) {
 		return nil
 	}
 
-	src.habit.stored, err = src.stateTable.ReadHabit(ctx, su.sql)
+	src.habit.stored, err = state.HabitOf(src.deps.Outbox).Read(ctx, su.sql)
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (st *settling) storeHabit(ctx context.Context, conn *pgx.Conn) error {
 		return nil
 	}
 
-	err := st.source.stateTable.WriteHabit(ctx, conn, st.info, known)
+	err := state.HabitOf(st.deps.Outbox).Write(ctx, conn, st.info, known)
 	if errors.Is(err, state.ErrLocked) {
 		return nil
 	}

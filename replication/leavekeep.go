@@ -12,6 +12,7 @@ import (
 	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
+	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
@@ -210,7 +211,7 @@ func (k *keptRows) awaitStream(ctx context.Context, conn *pgx.Conn) error {
 func (st *settling) storeMark(ctx context.Context, conn *pgx.Conn) error {
 	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), finalTimeout)
 	defer done()
-	return st.source.stateTable.LeaveKeep(ctx, conn, st.info, st.origin.pid)
+	return state.SettingsOf(st.deps.Outbox).LeaveKeep(ctx, conn, st.info, st.origin.pid)
 }
 
 // awaitServerCheck waits until a check of the slot and the publication that began after the call has found no gap.

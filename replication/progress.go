@@ -15,7 +15,7 @@ import (
 // progress schedules the writes of state.Progress. It belongs to the settle goroutine.
 type progress struct {
 	interval     time.Duration
-	durable      bool // each write waits for the disk
+	commit       state.Commit
 	lastWrite    time.Time
 	next         time.Time // earliest time of the next write
 	covered      uint64    // token of the first row that walrelay_state does not show as published
@@ -32,8 +32,8 @@ const (
 )
 
 func newProgress(g delivery.Guarantee) progress {
-	interval, durable := g.ProgressPolicy()
-	return progress{interval: interval, durable: durable, lastWrite: time.Now()}
+	interval, commit := g.ProgressPolicy()
+	return progress{interval: interval, commit: commit, lastWrite: time.Now()}
 }
 
 // progressDue returns the time until the next write, or never.
@@ -72,7 +72,7 @@ func (st *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force boo
 	at, token := st.tracker.SettledPosition()
 	if st.admission.HasState {
 		published, covered := st.tracker.PublishedPosition()
-		advanced, err := st.advanceProgress(ctx, conn, at, published, p.durable)
+		advanced, err := st.advanceProgress(ctx, conn, at, published, p.commit)
 		if !st.distance.distant() { // otherwise the duration is network time, not load
 			p.next = time.Now().Add(progressPauseFactor * time.Since(now))
 		}
@@ -107,7 +107,7 @@ func (st *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force boo
 
 // advanceProgress writes the two positions. While the stream replays rows, the tracker's published position is
 // before that of the earlier sessions, which must stay.
-func (st *settling) advanceProgress(ctx context.Context, conn *pgx.Conn, settled, published outbox.Position, durable bool) (advanced bool, err error) {
+func (st *settling) advanceProgress(ctx context.Context, conn *pgx.Conn, settled, published outbox.Position, commit state.Commit) (advanced bool, err error) {
 	if err := st.storeIgnored(ctx, conn); err != nil {
 		return false, err
 	}
@@ -117,7 +117,7 @@ func (st *settling) advanceProgress(ctx context.Context, conn *pgx.Conn, settled
 		Published: later(st.resume.published, published),
 		Process:   st.memory.Leadership.Process(),
 	}
-	return st.source.stateTable.AdvanceProgress(ctx, conn, progress, st.source.lifecycle.StreamName(), durable)
+	return st.source.progress.Advance(ctx, conn, progress, st.source.lifecycle.StreamName(), commit)
 }
 
 // restartIfClaimable ends a session that could not claim the progress row, once that is possible.
@@ -127,7 +127,7 @@ func (st *settling) restartIfClaimable(ctx context.Context) error {
 		return nil
 	}
 
-	unlocked, err := st.source.stateTable.ProgressUnlocked(ctx, st.sql)
+	unlocked, err := st.source.progress.Unlocked(ctx, st.sql)
 	if unlocked {
 		st.requestRestart(delivery.ErrStateUnlocked)
 	}
@@ -150,7 +150,7 @@ func (st *settling) recordPublished(ctx context.Context, token uint64) error {
 		return nil
 	}
 
-	advanced, err := st.advanceProgress(ctx, st.sql, at, published, false)
+	advanced, err := st.advanceProgress(ctx, st.sql, at, published, state.CommitAsync)
 	if advanced {
 		p.covered = next
 		st.tracker.MarkPersisted(next)

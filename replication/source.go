@@ -63,7 +63,7 @@ type Source struct {
 	deps              *delivery.Deps
 	memory            *delivery.Memory
 	lifecycle         *slotlifecycle.Controller
-	stateTable        state.Table
+	progress          state.ProgressStore
 	metrics           *metrics
 	onTakeoverRequest func() bool
 	beforeStop        func(context.Context)
@@ -125,7 +125,7 @@ func (p Phase) Active() bool { return p != PhaseStopped && p != PhaseConnecting 
 // New returns a Source without connecting.
 func New(o Options) *Source {
 	src := &Source{
-		cfg: o.Config, outbox: *o.Deps.Outbox, deps: o.Deps, memory: o.Memory, lifecycle: o.Lifecycle, stateTable: state.For(o.Deps.Outbox),
+		cfg: o.Config, outbox: *o.Deps.Outbox, deps: o.Deps, memory: o.Memory, lifecycle: o.Lifecycle, progress: state.ProgressOf(o.Deps.Outbox),
 		onTakeoverRequest: o.OnTakeoverRequest, beforeStop: o.BeforeStop, readsCommitted: o.ReadsCommitted,
 		sweep: o.Sweep, maxUnsettled: o.MaxUnsettled, settleTimeout: o.SettleTimeout, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}

@@ -51,7 +51,7 @@ func (p *Publisher) YieldToPause(ctx context.Context, b *Batch) error {
 		return nil
 	}
 
-	pause, err := state.For(p.table.Marking).ReadPause(ctx, p.Conn.Conn)
+	pause, err := state.PauseOf(p.table.Marking).Read(ctx, p.Conn.Conn)
 	if err != nil {
 		return err
 	}

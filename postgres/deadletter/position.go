@@ -38,7 +38,7 @@ const (
 // after its position, so it would miss those of a cluster with lower LSNs. A stream also resumes from the positions
 // of completed and paused dead letters, which would look valid once the WAL had grown past them.
 func (st Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, info table.Info, alive func(context.Context) error) error {
-	stored, _, err := state.For(st.outbox).ReadState(ctx, conn, info)
+	stored, _, err := state.PhaseOf(st.outbox).ReadIfAvailable(ctx, conn, info)
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (st Store) LastPosition(ctx context.Context, conn *pgx.Conn, hasState bool,
 	since := "'-infinity'"
 	args := []any{}
 	if hasState {
-		since = state.For(st.outbox).ProgressTimeSQL()
+		since = state.ProgressOf(st.outbox).TimeSQL()
 		args = append(args, state.For(st.outbox).Name())
 	}
 

@@ -109,20 +109,20 @@ func (st Store) storeRequest(ctx context.Context, conn *pgx.Conn, write func() (
 
 // Pause returns the pause state.
 func (a *Admin) Pause(ctx context.Context) (state.Pause, error) {
-	return state.For(&a.outbox).ReadTablePause(ctx, a.conn, a.info)
+	return state.PauseOf(&a.outbox).ReadAll(ctx, a.conn, a.info)
 }
 
 // HadLeader reports whether a relay has published each shard of the table. It is false if the state is
 // unreadable, and does not wait for a lock on the outbox.
 func (a *Admin) HadLeader(ctx context.Context) bool {
-	stored := state.For(&a.outbox)
-	sharding, err := stored.ReadSharding(ctx, a.conn, a.info)
-	return err == nil && !slices.ContainsFunc(shard.All(sharding.Count), func(id shard.ID) bool { return !stored.Shard(id).HadLeader(ctx, a.conn, a.info) })
+	sharding, err := state.ShardingOf(&a.outbox).Read(ctx, a.conn, a.info)
+	isNew := func(id shard.ID) bool { return !state.PhaseOf(a.outbox.ForShard(id)).HadLeader(ctx, a.conn, a.info) }
+	return err == nil && !slices.ContainsFunc(shard.All(sharding.Count), isNew)
 }
 
 // SetPause stores a request to pause or resume the topics, or the whole relay if topics is empty.
 func (a *Admin) SetPause(ctx context.Context, pause bool, topics []string) error {
-	if _, why, err := state.For(&a.outbox).ReadState(ctx, a.conn, a.info); err != nil {
+	if _, why, err := state.PhaseOf(&a.outbox).ReadIfAvailable(ctx, a.conn, a.info); err != nil {
 		return err
 	} else if why != "" {
 		return &postgres.FatalError{Reason: why}
@@ -130,7 +130,7 @@ func (a *Admin) SetPause(ctx context.Context, pause bool, topics []string) error
 
 	storing, stored := timing.WithGracePeriod(ctx, commitGrace)
 	defer stored()
-	err := state.For(&a.outbox).RequestTablePause(storing, a.conn, a.info, pause, topics)
+	err := state.PauseOf(&a.outbox).RequestAll(storing, a.conn, a.info, state.PauseRequest{Resume: !pause, Topics: topics})
 	if err != nil && a.conn.IsClosed() {
 		return fmt.Errorf("%w: %w", ErrUnknownResult, err)
 	}

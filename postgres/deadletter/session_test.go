@@ -164,8 +164,8 @@ func TestPositions(t *testing.T) {
 	ctx := t.Context()
 	valid := positioned(at(16))
 	beyondWAL := positioned(at(1 << 60))
-	must(t, state.For(r.Outbox).WriteState(ctx, r.Conn.PgConn(), r.Info, state.State{Phase: state.Streaming}))
-	_, err := state.For(r.Outbox).ClaimProgress(ctx, r.Conn.PgConn(), r.Info, state.Progress{}, "stream")
+	must(t, state.PhaseOf(r.Outbox).Write(ctx, r.Conn.PgConn(), r.Info, state.State{Phase: state.Streaming}))
+	_, err := state.ProgressOf(r.Outbox).Claim(ctx, r.Conn.PgConn(), r.Info, state.Progress{}, "stream")
 	must(t, err)
 
 	t.Run("last", func(t *testing.T) {

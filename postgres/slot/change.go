@@ -212,7 +212,7 @@ WHERE s.slot_name = $1`, name, o.Table.Schema, o.Table.Name, o.Publication, post
 	}
 
 	if other == "" && err == nil && hasState {
-		other, err = state.For(&table.Outbox{Table: o.Table}).OtherSlotUser(ctx, conn, name, tableOID)
+		other, err = state.SlotOf(&table.Outbox{Table: o.Table}).OtherUser(ctx, conn, name, tableOID)
 	}
 	if other != "" {
 		u.foreign = "the relay of " + other

@@ -36,7 +36,7 @@ func (m *Manager) shows() state.Shows {
 // WithStoredState returns a copy of m that takes Shows from walrelay_state. It is for a caller that does not stream.
 // With an error, the copy gives the advice for state.ShowsUnknown.
 func (m *Manager) WithStoredState(ctx context.Context, conn *pgx.Conn, info table.Info) (*Manager, error) {
-	shows, err := state.For(m.Outbox).ReadShows(ctx, conn, info)
+	shows, err := state.ReadShows(ctx, conn, m.Outbox, info)
 	informed := *m
 	informed.Shows = func() state.Shows { return shows }
 	return &informed, err
@@ -45,7 +45,7 @@ func (m *Manager) WithStoredState(ctx context.Context, conn *pgx.Conn, info tabl
 // UnreadAdvice applies to a slot that retains WAL because the relay polls, if the application deletes its rows.
 const UnreadAdvice = "set RELAY_MODE=wal: the application deletes rows before they are published, so the slot has the only copy of those events"
 
-// UnknownAdvice applies to such a slot if state.Table.ReadShows has failed with err.
+// UnknownAdvice applies to such a slot if state.ReadShows has failed with err.
 func UnknownAdvice(err error) string {
 	return "do not drop the slot until walrelay_state is readable: it may have the only copy of unpublished events (" + err.Error() + ")"
 }

@@ -104,7 +104,7 @@ func (pl *Planner) describeDeadLetters(ctx context.Context) (string, error) {
 }
 
 func (pl *Planner) describePending(ctx context.Context, hasDeadLetters bool) (string, error) {
-	messages, err := state.For(&pl.Outbox).ReadMessages(ctx, pl.Conn, pl.Info)
+	messages, err := state.MessagesOf(&pl.Outbox).Read(ctx, pl.Conn, pl.Info)
 	if err != nil {
 		return "", err
 	}
@@ -135,7 +135,7 @@ func (pl *Planner) describePending(ctx context.Context, hasDeadLetters bool) (st
 }
 
 func (pl *Planner) shows(ctx context.Context) (state.Shows, error) {
-	return state.For(&pl.Outbox).ReadShows(ctx, pl.Conn, pl.Info)
+	return state.ReadShows(ctx, pl.Conn, &pl.Outbox, pl.Info)
 }
 
 func (pl *Planner) owner() Owner {
@@ -287,13 +287,12 @@ func (pl *Planner) Create(ctx context.Context) (p Plan, err error) {
 
 // planMessages returns a function that creates the slot, and then lets outbox_emit write to it.
 func (pl *Planner) planMessages(ctx context.Context) (func(context.Context) error, error) {
-	t := state.For(&pl.Outbox)
-	m, err := t.ReadMessages(ctx, pl.Conn, pl.Info)
+	m, err := state.MessagesOf(&pl.Outbox).Read(ctx, pl.Conn, pl.Info)
 	if err != nil {
 		return nil, err
 	}
 
-	_, unusable, err := t.CheckAccess(ctx, pl.Conn)
+	_, unusable, err := state.For(&pl.Outbox).CheckAccess(ctx, pl.Conn)
 	if err != nil {
 		return pl.create, err
 	}
@@ -305,8 +304,8 @@ func (pl *Planner) planMessages(ctx context.Context) (func(context.Context) erro
 		if err := pl.create(ctx); err != nil {
 			return err
 		}
-		return t.WriteMessages(ctx, pl.Conn, pl.Info, m.WithStream(pl.Outbox.MessagePrefix, pl.Slot, pl.RowLimit))
-	}, t.CheckMessages(m, pl.Info)
+		return state.MessagesOf(&pl.Outbox).Write(ctx, pl.Conn, pl.Info, m.WithStream(pl.Outbox.MessagePrefix, pl.Slot, pl.RowLimit))
+	}, m.Check(&pl.Outbox, pl.Info)
 }
 
 // sweepAdvice describes what happens to pending rows that the slot lacks.

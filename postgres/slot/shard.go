@@ -17,11 +17,9 @@ import (
 // ForShard returns a manager for a shard of the same table, with its own Outbox and Names.
 func (m *Manager) ForShard(id shard.ID) *Manager {
 	part := *m
-	outbox := *m.Outbox
-	part.Outbox = &outbox
+	part.Outbox = m.Outbox.ForShard(id)
 	part.Names = NewShardNames(m.Names.configured.slot, m.Names.configured.publication, id)
-	outbox.Shard = id
-	outbox.Names = part.Names
+	part.Outbox.Names = part.Names
 	return &part
 }
 

@@ -23,7 +23,7 @@ SELECT coalesce((SELECT own.outbox FROM %[1]s s JOIN %[1]s own USING (shard, sys
 		var former string
 		err := rows.Scan(&former)
 		switch {
-		case err != nil && !postgres.IsPermissionDenied(err): // ReadState reports missing privileges
+		case err != nil && !postgres.IsPermissionDenied(err): // CheckAccess reports missing privileges
 			return fmt.Errorf("read %s: %w", t.SQLName(), err)
 		case former == "":
 			return nil
@@ -45,7 +45,7 @@ SELECT coalesce((SELECT own.outbox FROM %[1]s s JOIN %[1]s own USING (shard, sys
 // the state stays, so that the gap is reported.
 func (t Table) QueueResetIfCopied(ctx context.Context, b *postgres.Batch, info table.Info) func() (reset bool, err error) {
 	access := t.QueueCheckAccess(ctx, b)
-	read := t.queueRead(ctx, b, info)
+	read := PhaseOf(t.outbox).queue(ctx, b, info)
 	return func() (bool, error) {
 		_, why, err := access()
 		if err != nil {
@@ -66,7 +66,7 @@ func (t Table) QueueResetIfCopied(ctx context.Context, b *postgres.Batch, info t
 }
 
 func (t Table) resetCopied(ctx context.Context, conn *pgx.Conn, info table.Info, s State) (reset bool, err error) {
-	record, _, err := t.ReadSlot(ctx, conn)
+	record, _, err := SlotOf(t.outbox).Read(ctx, conn)
 	if err != nil {
 		return false, err
 	}
@@ -81,13 +81,8 @@ func (t Table) resetCopied(ctx context.Context, conn *pgx.Conn, info table.Info,
 		return false, nil
 	}
 
-	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:reset-copied */
+	return t.change(ctx, conn, "reset the copied rows of", fmt.Sprintf(`/* walrelay:reset-copied */
 UPDATE %[1]s SET table_oid = $2, phase = CASE shard WHEN 0 THEN $3 ELSE '' END, snapshot = NULL, until_lsn = NULL
 WHERE outbox = $1 AND shard >= %[2]d AND shard <> %[3]d AND EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = 0 AND table_oid <> $2)`,
 		t.SQLName(), progressRow, shardingRow)+t.outbox.GuardSQL("AND"), t.Name(), info.TableOID, string(phase))
-	if err != nil {
-		return false, fmt.Errorf("reset the copied rows of %s: %w", t.SQLName(), err)
-	}
-
-	return tag.RowsAffected() > 0, nil
 }

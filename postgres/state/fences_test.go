@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"walrelay/checkpoint"
+	"walrelay/postgres/state"
 )
 
 // Release 0.15.0 stores these texts in row 0 if the table has shards or logical messages.
@@ -22,13 +23,13 @@ func TestStoredFencesAreIgnored(t *testing.T) {
 			snapshot, messages, shards)
 		must(t, err)
 
-		pause, err := r.ReadPause(t.Context(), r.conn)
+		pause, err := state.PauseOf(r.Outbox).Read(t.Context(), r.conn)
 		must(t, err)
 		if topics := slices.Collect(maps.Keys(pause.Topics)); !slices.Equal(topics, []string{"shop.order.created"}) {
 			t.Errorf("the paused topics are %q, want only shop.order.created", topics)
 		}
 
-		stored, _, err := r.ReadState(t.Context(), r.conn, r.info)
+		stored, _, err := state.PhaseOf(r.Outbox).ReadIfAvailable(t.Context(), r.conn, r.info)
 		must(t, err)
 		if stored.Snapshot != snapshot {
 			t.Errorf("the snapshot is %q, want %q", stored.Snapshot, snapshot)

@@ -23,19 +23,23 @@ const (
 // habitTexts are the stored forms, by Habit.
 var habitTexts = []string{"", "complete", "fills_in"}
 
-// ReadHabit returns HabitUnknown if no habit is stored or readable.
-func (t Table) ReadHabit(ctx context.Context, conn *pgx.Conn) (Habit, error) {
-	var text string
-	err := postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:habit-read */ SELECT coalesce(max(snapshot), '') FROM %s WHERE outbox = $1 AND shard = %d",
-		t.SQLName(), habitRow), t.Name()).Scan(&text)
+// HabitStore keeps the Habit in habitRow, as one of habitTexts.
+type HabitStore struct{ store }
+
+// HabitOf returns the HabitStore of an outbox.
+func HabitOf(o *table.Outbox) HabitStore { return HabitStore{store{o}} }
+
+// Read returns HabitUnknown if no habit is stored or readable.
+func (st HabitStore) Read(ctx context.Context, conn *pgx.Conn) (Habit, error) {
+	text, err := st.readText(ctx, conn, "habit-read", habitRow)
 	if err != nil && !postgres.IsUnreadable(err) {
-		return HabitUnknown, fmt.Errorf("read row %d of %s: %w", habitRow, t.SQLName(), err)
+		return HabitUnknown, fmt.Errorf("read row %d of %s: %w", habitRow, st.SQLName(), err)
 	}
 	return Habit(max(slices.Index(habitTexts, text), 0)), nil
 }
 
-// WriteHabit replaces the habit. It returns ErrLocked if its row is locked.
-func (t Table) WriteHabit(ctx context.Context, conn *pgx.Conn, info table.Info, habit Habit) error {
-	_, err := t.writeRow(ctx, conn, info, habitRow, habitTexts[habit], 0)
+// Write replaces the habit. It returns ErrLocked if its row is locked.
+func (st HabitStore) Write(ctx context.Context, conn *pgx.Conn, info table.Info, habit Habit) error {
+	_, err := st.writeRow(ctx, conn, info, habitRow, habitTexts[habit], 0)
 	return err
 }

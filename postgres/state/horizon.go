@@ -17,9 +17,6 @@ type Horizon struct {
 	At  int64  // Unix seconds; transactions from XID on committed later
 }
 
-// horizonFormat follows recordFormat if the horizon is known. Earlier releases ignore it.
-const horizonFormat = " %016X %010d"
-
 // NewerSQL returns the condition that the row with this alias was written at or after the horizon.
 // xmin has no epoch, so a row that is over four billion transactions old can also match.
 func (h Horizon) NewerSQL(alias string) string {

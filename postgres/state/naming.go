@@ -11,6 +11,12 @@ import (
 	"walrelay/postgres/table"
 )
 
+// Naming records what the last leader's topics were named after. Releases up to 0.5.0 store none.
+type Naming struct {
+	Database string `json:"database,omitempty"` // as the last leader without ROUTER_SERVICE found it, or else the first leader
+	Service  string `json:"service,omitempty"`  // empty if the topic names did not contain it
+}
+
 // namingOf returns the Naming of an outbox that has none stored.
 func namingOf(o *table.Outbox) Naming { return Naming{Database: o.DatabaseName(), Service: o.Service} }
 
@@ -26,14 +32,14 @@ func (n Naming) NextNaming(o *table.Outbox) Naming {
 
 // CheckNaming is for a command that reads or writes the topics of the outbox. It returns a *postgres.FatalError if another
 // name of the database renames them, or nil if the role cannot read the state.
-func (t Table) CheckNaming(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	if t.outbox.ServiceSet || t.outbox.Service == "" {
+func CheckNaming(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) error {
+	if o.ServiceSet || o.Service == "" {
 		return nil
 	}
 
-	all, err := t.ReadRecords(ctx, conn, info)
+	all, err := SettingsOf(o).ReadRecords(ctx, conn, info)
 	for _, last := range all {
-		if why := last.RenamedDatabase(t.outbox); why != nil && last.Service != "" {
+		if why := last.RenamedDatabase(o); why != nil && last.Service != "" {
 			return why
 		}
 	}

@@ -20,8 +20,8 @@ func TestTopicsArePausedIndependently(t *testing.T) {
 		{true, "payments", "orders payments"},
 		{false, "orders", "payments"},
 	} {
-		storetest.Must(t, state.For(r.Outbox).RequestPause(t.Context(), r.Conn, step.pause, []string{step.topic}))
-		p, err := state.For(r.Outbox).ReadPause(t.Context(), r.Conn)
+		storetest.Must(t, state.PauseOf(r.Outbox).Request(t.Context(), r.Conn, state.PauseRequest{Resume: !step.pause, Topics: []string{step.topic}}))
+		p, err := state.PauseOf(r.Outbox).Read(t.Context(), r.Conn)
 		storetest.Must(t, err)
 		if got := strings.Join(slices.Sorted(maps.Keys(p.Topics)), " "); got != step.want {
 			t.Errorf("after %+v, the paused topics are %q", step, got)

@@ -9,21 +9,18 @@ import (
 
 	"walrelay/outbox"
 	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 	"walrelay/test/storetest"
 )
 
 const stream = "walrelay walrelay"
 
 // stateRig is an empty walrelay_state.
-type stateRig struct {
-	*storetest.Rig
-	state.Table
-}
+type stateRig struct{ *storetest.Rig }
 
 func newStateRig(t *testing.T) stateRig {
 	t.Helper()
-	r := storetest.New(t, "")
-	return stateRig{Rig: r, Table: state.For(r.Outbox)}
+	return stateRig{storetest.New(t, "")}
 }
 
 // Conditions on walrelay_state.
@@ -55,28 +52,28 @@ func progress(process state.Process, lsn pglogrepl.LSN) state.Progress {
 
 func (r stateRig) claim(t *testing.T, p state.Progress, want bool) {
 	t.Helper()
-	if claimed, err := r.ClaimProgress(t.Context(), r.Conn.PgConn(), r.Info, p, stream); err != nil || claimed != want {
-		t.Errorf("ClaimProgress(%+v) = %t, %v; want %t", p, claimed, err, want)
+	if claimed, err := state.ProgressOf(r.Outbox).Claim(t.Context(), r.Conn.PgConn(), r.Info, p, stream); err != nil || claimed != want {
+		t.Errorf("Claim(%+v) = %t, %v; want %t", p, claimed, err, want)
 	}
 }
 
 func (r stateRig) advance(t *testing.T, p state.Progress, want bool) {
 	t.Helper()
-	if advanced, err := r.AdvanceProgress(t.Context(), r.Conn, p, stream, false); err != nil || advanced != want {
-		t.Errorf("AdvanceProgress(%+v) = %t, %v; want %t", p, advanced, err, want)
+	if advanced, err := state.ProgressOf(r.Outbox).Advance(t.Context(), r.Conn, p, stream, state.CommitAsync); err != nil || advanced != want {
+		t.Errorf("Advance(%+v) = %t, %v; want %t", p, advanced, err, want)
 	}
 }
 
 func (r stateRig) expectProgress(t *testing.T, want state.Progress) {
 	t.Helper()
-	got, err := r.ReadProgress(t.Context(), r.Conn, r.Info, stream)
+	got, err := state.ProgressOf(r.Outbox).Read(t.Context(), r.Conn, r.Info, stream)
 	must(t, err)
 	if *got != want {
 		t.Errorf("the progress is %+v, want %+v", *got, want)
 	}
 }
 
-// withoutWaiting fails the test if f waits for a row lock. AdvanceProgress and WriteSlot do not return such a timeout.
+// withoutWaiting fails the test if f waits for a row lock. ProgressStore.Advance and SlotStore.Write do not return such a timeout.
 func (r stateRig) withoutWaiting(t *testing.T, f func()) {
 	t.Helper()
 	_, err := r.Conn.Exec(t.Context(), "BEGIN")
@@ -139,8 +136,8 @@ func TestProgress(t *testing.T) {
 		r.addLookalikes(t, progressRow)
 		r.advance(t, progress("old", 2), true)
 		expectUnlocked := func(want bool) {
-			if unlocked, err := r.ProgressUnlocked(t.Context(), r.Conn); err != nil || unlocked != want {
-				t.Errorf("ProgressUnlocked = %t, %v; want %t", unlocked, err, want)
+			if unlocked, err := state.ProgressOf(r.Outbox).Unlocked(t.Context(), r.Conn); err != nil || unlocked != want {
+				t.Errorf("Unlocked = %t, %v; want %t", unlocked, err, want)
 			}
 		}
 
@@ -159,7 +156,7 @@ func TestProgress(t *testing.T) {
 		r.addLookalikes(t, progressRow)
 		r.Exec(t, "UPDATE walrelay_state SET updated_at = 'epoch' WHERE "+progressRow)
 		var own bool
-		must(t, r.Conn.QueryRow(t.Context(), "/* walrelay:time */ SELECT "+r.ProgressTimeSQL()+" = 'epoch'", r.Name()).Scan(&own))
+		must(t, r.Conn.QueryRow(t.Context(), "/* walrelay:time */ SELECT "+state.ProgressOf(r.Outbox).TimeSQL()+" = 'epoch'", state.For(r.Outbox).Name()).Scan(&own))
 		if !own {
 			t.Error("the time is that of another row")
 		}
@@ -167,14 +164,14 @@ func TestProgress(t *testing.T) {
 
 	run("replaced table", func(t *testing.T) {
 		r.advance(t, progress("old", 2), true)
-		replaced := state.For(r.Replaced())
+		replaced := r.Replaced()
 		for _, way := range []string{"by address", "by key"} {
-			_, err := replaced.AdvanceProgress(t.Context(), r.Conn, progress("old", 3), stream, false)
-			storetest.ExpectGuard(t, "AdvanceProgress "+way, err)
+			_, err := state.ProgressOf(replaced).Advance(t.Context(), r.Conn, progress("old", 3), stream, state.CommitAsync)
+			storetest.ExpectGuard(t, "Advance "+way, err)
 		}
 
-		_, err := replaced.ClaimProgress(t.Context(), r.Conn.PgConn(), r.Info, progress("new", 3), stream)
-		storetest.ExpectGuard(t, "ClaimProgress", err)
+		_, err := state.ProgressOf(replaced).Claim(t.Context(), r.Conn.PgConn(), r.Info, progress("new", 3), stream)
+		storetest.ExpectGuard(t, "Claim", err)
 	})
 }
 
@@ -182,14 +179,14 @@ func TestProgress(t *testing.T) {
 func TestLimitOfTheSlotRecord(t *testing.T) {
 	r := newStateRig(t)
 	const low, high = pglogrepl.LSN(1 << 20), pglogrepl.LSN(2 << 20)
-	write := func(t *testing.T, table state.Table, lsn pglogrepl.LSN) (pglogrepl.LSN, error) {
-		return table.WriteSlot(t.Context(), r.Conn, r.Info, state.SlotRecord{Slot: slotName, Confirmed: lsn})
+	write := func(t *testing.T, o *table.Outbox, lsn pglogrepl.LSN) (pglogrepl.LSN, error) {
+		return state.SlotOf(o).Write(t.Context(), r.Conn, r.Info, state.SlotRecord{Slot: slotName, Confirmed: lsn})
 	}
 	expectLimit := func(t *testing.T, lsn, want pglogrepl.LSN) {
 		t.Helper()
-		limit, err := write(t, r.Table, lsn)
+		limit, err := write(t, r.Outbox, lsn)
 		must(t, err)
-		stored, _, err := r.ReadSlot(t.Context(), r.Conn)
+		stored, _, err := state.SlotOf(r.Outbox).Read(t.Context(), r.Conn)
 		must(t, err)
 		if limit < want || limit > want+1000 || stored.Limit != limit {
 			t.Errorf("after writing %v, the limit is %v and is read as %v, want just over %v", lsn, limit, stored.Limit, want)
@@ -212,7 +209,7 @@ func TestLimitOfTheSlotRecord(t *testing.T) {
 	for _, change := range []string{"system_id = 1", "outbox = 'other'", "shard = 7"} {
 		run("another record", func(t *testing.T) {
 			r.changeInPlace(t, change)
-			if stored, _, err := r.ReadSlot(t.Context(), r.Conn); err != nil || stored.Limit != 0 {
+			if stored, _, err := state.SlotOf(r.Outbox).Read(t.Context(), r.Conn); err != nil || stored.Limit != 0 {
 				t.Errorf("with %s, the limit is %v, %v", change, stored.Limit, err)
 			}
 			expectLimit(t, low, low)
@@ -222,7 +219,7 @@ func TestLimitOfTheSlotRecord(t *testing.T) {
 	run("copy of an earlier release", func(t *testing.T) {
 		r.Exec(t, `UPDATE walrelay_state SET shard = 69632;
 			INSERT INTO walrelay_state (outbox, shard, table_oid, system_id) VALUES ('outbox', 65537, 1, 1)`) // a gap that was cleared
-		if stored, _, err := r.ReadSlot(t.Context(), r.Conn); err != nil || stored.Limit < high {
+		if stored, _, err := state.SlotOf(r.Outbox).Read(t.Context(), r.Conn); err != nil || stored.Limit < high {
 			t.Errorf("the limit is %v, %v; want just over %v", stored.Limit, err, high)
 		}
 	})
@@ -231,19 +228,19 @@ func TestLimitOfTheSlotRecord(t *testing.T) {
 		r.addLookalikes(t, recordRow)
 		defer r.Lock(t, "walrelay_state", recordRow)()
 		r.withoutWaiting(t, func() {
-			if _, err := write(t, r.Table, high); !errors.Is(err, state.ErrLocked) {
+			if _, err := write(t, r.Outbox, high); !errors.Is(err, state.ErrLocked) {
 				t.Errorf("got the error %v, want ErrLocked", err)
 			}
 		})
 	})
 
 	run("replaced table", func(t *testing.T) {
-		replaced := state.For(r.Replaced())
+		replaced := r.Replaced()
 		for _, way := range []string{"by address", "by key"} {
 			_, err := write(t, replaced, high)
-			storetest.ExpectGuard(t, "WriteSlot "+way, err)
+			storetest.ExpectGuard(t, "Write "+way, err)
 		}
-		_, _, err := replaced.ReadSlot(t.Context(), r.Conn)
-		storetest.ExpectGuard(t, "ReadSlot", err)
+		_, _, err := state.SlotOf(replaced).Read(t.Context(), r.Conn)
+		storetest.ExpectGuard(t, "Read", err)
 	})
 }

@@ -11,6 +11,40 @@ import (
 	"walrelay/postgres/table"
 )
 
+// History is whether a relay has published any shard of a table.
+type History uint8
+
+const (
+	HistoryUnknown History = iota // walrelay_state is missing or unreadable, and a relay can run without it
+	NeverPublished
+	Published
+)
+
+// ReadHistory returns the History of the table. Only a relay or walrelay reshard splits a table.
+func ReadHistory(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) History {
+	s, why, err := PhaseOf(o).ReadIfAvailable(ctx, conn, info)
+	if s.Phase != Unknown {
+		return Published
+	}
+	if err != nil || why != "" {
+		return HistoryUnknown
+	}
+
+	switch sharding, err := ShardingOf(o).Read(ctx, conn, info); {
+	case err != nil:
+		return HistoryUnknown
+	case sharding.Count > 1:
+		return Published
+	}
+
+	return NeverPublished
+}
+
+// HadRelay is PhaseStore.HadLeader for all shards of the table.
+func HadRelay(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) bool {
+	return ReadHistory(ctx, conn, o, info) == Published
+}
+
 // PublishedTables returns existing tables of the database that have had a leader. It is meant for a message, so it reads
 // only the first few state tables that the role may read.
 func PublishedTables(ctx context.Context, conn *pgx.Conn) (tables []outbox.Table, err error) {

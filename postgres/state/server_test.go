@@ -25,10 +25,10 @@ const slotName = "walrelay"
 
 // rig is the state of an outbox with one pending row, whose last leader has streamed.
 type rig struct {
-	state.Table
-	db   *harness.Database
-	conn *pgx.Conn
-	info table.Info
+	Outbox *table.Outbox
+	db     *harness.Database
+	conn   *pgx.Conn
+	info   table.Info
 }
 
 func must(t *testing.T, err error) {
@@ -57,9 +57,9 @@ func newRig(t *testing.T, last, after checkpoint.AfterPublish) *rig {
 
 	r.info, err = tablecheck.Inspect(ctx, r.conn, &o)
 	must(t, err)
-	r.Table = state.For(&o)
-	must(t, r.WriteState(ctx, r.conn.PgConn(), r.info, state.State{Phase: state.Streaming}))
-	must(t, r.WriteSettings(ctx, r.conn, r.info, state.Settings{AfterPublish: string(last)}))
+	r.Outbox = &o
+	must(t, state.PhaseOf(r.Outbox).Write(ctx, r.conn.PgConn(), r.info, state.State{Phase: state.Streaming}))
+	must(t, state.SettingsOf(r.Outbox).Write(ctx, r.conn, r.info, state.Settings{AfterPublish: string(last)}))
 	return r
 }
 
@@ -79,17 +79,17 @@ func TestCheckSettingsAfterKeep(t *testing.T) {
 			r := newRig(t, checkpoint.Keep, c.after)
 			ctx := t.Context()
 			if c.gap {
-				must(t, r.WriteGap(ctx, r.conn, r.info, state.Gap{Cause: state.CauseSlotGone, WALOnly: true}))
+				must(t, state.GapOf(r.Outbox).Write(ctx, r.conn, r.info, state.Gap{Cause: state.CauseSlotGone, WALOnly: true}))
 			}
 			if c.listed {
-				list, err := r.NewSnapshotList(ctx, r.conn, r.info)
+				list, err := state.SnapshotOf(r.Outbox).NewList(ctx, r.conn, r.info)
 				must(t, err)
 				must(t, list.Add(ctx, func(yield func(string) error) error { return yield("1") }))
 			}
 
-			_, leavesKeep, err := r.CheckSettings(ctx, r.conn, r.info, !c.polls)
+			leavesKeep, err := state.Successor{Outbox: r.Outbox, Streams: !c.polls}.Check(ctx, r.conn, r.info)
 			if errors.As(err, new(*postgres.FatalError)) != c.refused || leavesKeep == c.refused {
-				t.Errorf("CheckSettings = %v, %v; want a refusal: %v", leavesKeep, err, c.refused)
+				t.Errorf("Check = %v, %v; want a refusal: %v", leavesKeep, err, c.refused)
 			}
 		})
 	}
@@ -107,8 +107,8 @@ func TestOnlyTheLeaderLeavesKeep(t *testing.T) {
 			must(t, err)
 		}
 
-		left := r.LeaveKeep(ctx, r.conn, r.info, int32(walsender.PgConn().PID()))
-		stored, err := r.ReadSettings(ctx, r.conn, r.info)
+		left := state.SettingsOf(r.Outbox).LeaveKeep(ctx, r.conn, r.info, int32(walsender.PgConn().PID()))
+		stored, err := state.SettingsOf(r.Outbox).Read(ctx, r.conn, r.info)
 		must(t, err)
 		if (left == nil) != leads || stored.Keeps() == leads {
 			t.Errorf("with the lock=%v, LeaveKeep returned %v and stored %q", leads, left, stored.AfterPublish)
@@ -130,10 +130,10 @@ func TestMovedStateStaysIfOnlyTheWALHadEvents(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, c.after, c.after)
-			_, err := r.WriteSlot(t.Context(), r.conn, r.info, state.SlotRecord{Slot: slotName, Confirmed: 1, DeletedAt: c.deletedAt})
+			_, err := state.SlotOf(r.Outbox).Write(t.Context(), r.conn, r.info, state.SlotRecord{Slot: slotName, Confirmed: 1, DeletedAt: c.deletedAt})
 			must(t, err)
 			r.db.Exec(t, "UPDATE walrelay_state SET table_oid = 1, system_id = 1")
-			if reset, err := r.QueueResetIfCopied(t.Context(), postgres.NewBatch(r.conn), r.info)(); err != nil || reset != c.reset {
+			if reset, err := state.For(r.Outbox).QueueResetIfCopied(t.Context(), postgres.NewBatch(r.conn), r.info)(); err != nil || reset != c.reset {
 				t.Errorf("QueueResetIfCopied = %v, %v; want %v", reset, err, c.reset)
 			}
 		})
@@ -149,7 +149,7 @@ func TestMarksInAnotherShardAreNoConsent(t *testing.T) {
 
 	for _, key := range []string{"2", "1"} {
 		r.db.Exec(t, "UPDATE outbox SET published_at = now() WHERE aggregate_id = '"+key+"'")
-		if marked, err := r.MarkedByHand(t.Context(), r.conn, r.info); err != nil || marked != (key == "1") {
+		if marked, err := state.MarkedByHand(t.Context(), r.conn, r.Outbox, r.info); err != nil || marked != (key == "1") {
 			t.Errorf("after marking key %s, MarkedByHand = %v, %v", key, marked, err)
 		}
 	}

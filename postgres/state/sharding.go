@@ -2,16 +2,29 @@ package state
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/postgres"
-	"walrelay/postgres/shard"
 	"walrelay/postgres/state/shardrow"
 	"walrelay/postgres/table"
 )
+
+// Sharding records into how many shards a table is split. Count changes only while no relay can
+// publish, so a relay that has read it under its advisory lock may rely on it.
+type Sharding struct {
+	Count int    `json:"count"`
+	Key   string `json:"key,omitempty"` // the hashed SQL expression, if Count exceeds 1
+
+	// Unused is a count whose slots and publications walrelay reshard has yet to use or drop, or 0.
+	Unused int `json:"unused,omitempty"`
+
+	// These instruct the relays, and apply only while walrelay reshard holds its lock.
+	Stop   bool          `json:"stop,omitempty"`    // release the advisory locks
+	StopAt pglogrepl.LSN `json:"stop_at,omitempty"` // stream only what committed before this LSN
+}
 
 // ShardCountError reports that RELAY_SHARDS differs from the stored count.
 type ShardCountError struct{ error }
@@ -26,65 +39,70 @@ func (s Sharding) Check(o *table.Outbox) error {
 	return nil
 }
 
-// Name returns the value of walrelay_state.outbox. Each shard has rows of its own.
-func (t Table) Name() string { return t.outbox.Table.Name + t.outbox.Shard.Suffix("/") }
-
-// sameShardSQL returns the condition that row s belongs to this shard, of whichever table.
-func (t Table) sameShardSQL() string {
-	return "coalesce(substring(s.outbox from '/[0-9]+of[0-9]+$'), '') = " + postgres.Literal(t.outbox.Shard.Suffix("/"))
-}
-
-// Shard returns the state of another shard of the same table.
-func (t Table) Shard(id shard.ID) Table {
-	o := *t.outbox
-	o.Shard = id
-	return For(&o)
-}
-
-func (t Table) names(count int) (names []string) {
-	for _, id := range shard.All(count) {
-		names = append(names, t.Shard(id).Name())
+// CheckKey returns an error if the table was split by another key than the settings select. Shards
+// that disagree about the key would overlap.
+func (s Sharding) CheckKey(o *table.Outbox, info table.Info) error {
+	if s.Count == 1 {
+		return nil
 	}
-	return names
+	if o.WithShardKey(info, s.Key).ShardedByAggregateID != info.ShardedByAggregateID {
+		return fmt.Errorf("table %s was sharded by another key meanwhile: inspecting it again", o.Table)
+	}
+
+	key, err := o.ShardKeySQL(info)
+	if err != nil {
+		return err
+	}
+	if key == s.Key {
+		return nil
+	}
+
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("table %s is sharded by %s, but the record key is now %s", o.Table, s.Key, key),
+		Remedy: "restore OUTBOX_COLUMN_PARTITION_KEY, OUTBOX_COLUMN_AGGREGATE_ID and their columns; run " + o.Command("reshard 1") +
+			" before you change the key",
+	}
 }
 
-// ReadSharding returns the sharding record. If none is stored or readable, the table has one shard.
-func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, info table.Info) (sharding Sharding, err error) {
-	return t.QueueSharding(ctx, postgres.NewBatch(conn), info)()
+// ShardingStore keeps the Sharding of the whole table in shardingRow, as JSON.
+type ShardingStore struct{ store }
+
+// ShardingOf returns the ShardingStore of an outbox.
+func ShardingOf(o *table.Outbox) ShardingStore { return ShardingStore{store{o}} }
+
+// Read returns the sharding record. If none is stored or readable, the table has one shard.
+func (st ShardingStore) Read(ctx context.Context, conn *pgx.Conn, info table.Info) (sharding Sharding, err error) {
+	return st.Queue(ctx, postgres.NewBatch(conn), info)()
 }
 
-// QueueSharding is ReadSharding in a batch.
-func (t Table) QueueSharding(ctx context.Context, b *postgres.Batch, info table.Info) func() (Sharding, error) {
-	rows := b.Query(ctx, shardrow.SQL(t.SQLName()), t.outbox.Table.Name, info.TableOID)
+// Queue is Read in a batch.
+func (st ShardingStore) Queue(ctx context.Context, b *postgres.Batch, info table.Info) func() (Sharding, error) {
+	rows := b.Query(ctx, shardrow.SQL(st.SQLName()), st.outbox.Table.Name, info.TableOID)
 	return func() (sharding Sharding, err error) {
 		err = rows.Scan(&sharding)
 		switch {
-		case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
+		case isAbsent(err):
 			return Sharding{Count: 1}, nil
 		case err != nil:
-			return sharding, fmt.Errorf("read the shard count from %s: %w", t.SQLName(), err)
+			return sharding, fmt.Errorf("read the shard count from %s: %w", st.SQLName(), err)
 		}
 		return sharding, nil
 	}
 }
 
-// WriteSharding stores the sharding record, and adds row 0 of the whole table if that is missing.
-func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, info table.Info, sharding Sharding) error {
-	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:shards-write */
+// Write stores the sharding record, and adds row 0 of the whole table if that is missing.
+func (st ShardingStore) Write(ctx context.Context, conn *pgx.Conn, info table.Info, sharding Sharding) error {
+	_, err := st.change(ctx, conn, "write the shard count to", fmt.Sprintf(`/* walrelay:shards-write */
 		INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot)
 		SELECT $1, r.shard, $2, system_identifier, r.sharding FROM pg_control_system(), (VALUES (%d, $3::json::text), (0, NULL)) r (shard, sharding)
 		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot)`,
-		t.SQLName(), shardingRow), t.outbox.Table.Name, info.TableOID, sharding)
-	if err != nil {
-		return fmt.Errorf("write the shard count to %s: %w", t.SQLName(), err)
-	}
-
-	return nil
+		st.SQLName(), shardingRow), st.outbox.Table.Name, info.TableOID, sharding)
+	return err
 }
 
-// InitSharding splits a table that has no stored sharding record and has never had a leader, and otherwise does
+// Init splits a table that has no stored sharding record and has never had a leader, and otherwise does
 // nothing. The caller holds the advisory lock of a shard.
-func (t Table) InitSharding(ctx context.Context, conn *pgx.Conn, info table.Info, sharding Sharding) error {
+func (st ShardingStore) Init(ctx context.Context, conn *pgx.Conn, info table.Info, sharding Sharding) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
@@ -92,37 +110,37 @@ func (t Table) InitSharding(ctx context.Context, conn *pgx.Conn, info table.Info
 		tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:shards-init */
 			INSERT INTO %[1]s (outbox, shard, table_oid, system_id) SELECT $1, %[2]d, $2, system_identifier FROM pg_control_system()
 			WHERE NOT EXISTS (SELECT FROM %[1]s WHERE (outbox = $1 OR table_oid = $2 AND system_id = system_identifier) AND phase <> '')
-			ON CONFLICT DO NOTHING`, t.SQLName(), shardingRow), t.outbox.Table.Name, info.TableOID)
+			ON CONFLICT DO NOTHING`, st.SQLName(), shardingRow), st.outbox.Table.Name, info.TableOID)
 		if err != nil {
 			return err
 		}
 		if tag.RowsAffected() == 0 {
 			return nil
 		}
-		return t.SwitchSharding(ctx, conn, info, 1, sharding, Unknown)
+		return st.Switch(ctx, conn, info, 1, sharding, Unknown)
 	})
 }
 
-// SwitchSharding replaces the state of the previous shards with that of new ones in the given phase.
+// Switch replaces the state of the previous shards with that of new ones in the given phase.
 // They inherit the pauses and the list of previous servers. It must run in a transaction.
-func (t Table) SwitchSharding(ctx context.Context, conn *pgx.Conn, info table.Info, previous int, sharding Sharding, phase Phase) error {
+func (st ShardingStore) Switch(ctx context.Context, conn *pgx.Conn, info table.Info, previous int, sharding Sharding, phase Phase) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
-	if err := t.WriteSharding(ctx, conn, info, sharding); err != nil {
+	if err := st.Write(ctx, conn, info, sharding); err != nil {
 		return err
 	}
-	if err := t.switchStates(ctx, conn, info, t.names(previous), t.names(sharding.Count), phase); err != nil {
-		return fmt.Errorf("write the state of the shards to %s: %w", t.SQLName(), err)
+	if err := st.switchStates(ctx, conn, info, st.names(previous), st.names(sharding.Count), phase); err != nil {
+		return fmt.Errorf("write the state of the shards to %s: %w", st.SQLName(), err)
 	}
 	return nil
 }
 
 // switchStates resets the rows of the former and the new shards, and copies the pause and the earlier clusters to the new ones.
-func (t Table) switchStates(ctx context.Context, conn *pgx.Conn, info table.Info, from, to []string, phase Phase) error {
+func (st ShardingStore) switchStates(ctx context.Context, conn *pgx.Conn, info table.Info, from, to []string, phase Phase) error {
 	// The rows stay, because the relay's role may lack DELETE. Their phase is not Unknown, which would stand for a first start.
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`UPDATE %s SET phase = CASE shard WHEN 0 THEN 'polling' ELSE '' END, snapshot = NULL, until_lsn = NULL
-		WHERE outbox = ANY ($1::text[] || $2::text[]) AND shard >= %d AND shard NOT IN (%d, %d)`, t.SQLName(), progressRow, shardingRow, ignoredRow), from, to)
+		WHERE outbox = ANY ($1::text[] || $2::text[]) AND shard >= %d AND shard NOT IN (%d, %d)`, st.SQLName(), progressRow, shardingRow, ignoredRow), from, to)
 	if err != nil {
 		return err
 	}
@@ -131,7 +149,7 @@ func (t Table) switchStates(ctx context.Context, conn *pgx.Conn, info table.Info
 		SELECT name, 0, $3, system_identifier, $4, p.paused_at, coalesce(p.paused_topics - '%[2]s', '{}')
 		FROM unnest($2::text[]) name, pg_control_system() LEFT JOIN %[1]s p ON p.outbox = $1 AND p.shard = 0
 		ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, phase = excluded.phase,
-			paused_at = excluded.paused_at, paused_topics = excluded.paused_topics, updated_at = now()`, t.SQLName(), fenceKey),
+			paused_at = excluded.paused_at, paused_topics = excluded.paused_topics, updated_at = now()`, st.SQLName(), fenceKey),
 		from[0], to, info.TableOID, string(phase))
 	if err != nil {
 		return err
@@ -139,31 +157,6 @@ func (t Table) switchStates(ctx context.Context, conn *pgx.Conn, info table.Info
 
 	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id)
 		SELECT name, p.shard, p.table_oid, p.system_id FROM unnest($2::text[]) name, %[1]s p WHERE p.outbox = $1 AND p.shard < %[2]d
-		ON CONFLICT DO NOTHING`, t.SQLName(), progressRow), from[0], to)
+		ON CONFLICT DO NOTHING`, st.SQLName(), progressRow), from[0], to)
 	return err
-}
-
-// CheckKey returns an error if the table was split by another key than the settings select. Shards
-// that disagree about the key would overlap.
-func (t Table) CheckKey(sharding Sharding, info table.Info) error {
-	if sharding.Count == 1 {
-		return nil
-	}
-	if t.outbox.WithShardKey(info, sharding.Key).ShardedByAggregateID != info.ShardedByAggregateID {
-		return fmt.Errorf("table %s was sharded by another key meanwhile: inspecting it again", t.outbox.Table)
-	}
-
-	key, err := t.outbox.ShardKeySQL(info)
-	if err != nil {
-		return err
-	}
-	if key == sharding.Key {
-		return nil
-	}
-
-	return &postgres.FatalError{
-		Reason: fmt.Sprintf("table %s is sharded by %s, but the record key is now %s", t.outbox.Table, sharding.Key, key),
-		Remedy: "restore OUTBOX_COLUMN_PARTITION_KEY, OUTBOX_COLUMN_AGGREGATE_ID and their columns; run " + t.outbox.Command("reshard 1") +
-			" before you change the key",
-	}
 }

@@ -32,9 +32,9 @@ func TestWhoseStateIsRead(t *testing.T) {
 		"outbox = 'outbox/1of2'":          {},
 	} {
 		r.Exec(t, "TRUNCATE walrelay_state")
-		must(t, r.WriteState(t.Context(), r.Conn.PgConn(), r.Info, own))
+		must(t, state.PhaseOf(r.Outbox).Write(t.Context(), r.Conn.PgConn(), r.Info, own))
 		r.Exec(t, "UPDATE walrelay_state SET "+change)
-		if got, err := r.Read(t.Context(), r.Conn, r.Info); err != nil || got != want {
+		if got, err := state.PhaseOf(r.Outbox).Read(t.Context(), r.Conn, r.Info); err != nil || got != want {
 			t.Errorf("with %s, the state is %+v, %v; want %+v", change, got, err, want)
 		}
 	}
@@ -42,18 +42,18 @@ func TestWhoseStateIsRead(t *testing.T) {
 	// A row under the table's name takes precedence over one under its former name, unless only a pause has created it.
 	for _, phase := range []state.Phase{state.Polling, state.Unknown} {
 		r.Exec(t, "TRUNCATE walrelay_state")
-		must(t, r.WriteState(t.Context(), r.Conn.PgConn(), r.Info, own))
+		must(t, state.PhaseOf(r.Outbox).Write(t.Context(), r.Conn.PgConn(), r.Info, own))
 		r.Exec(t, "UPDATE walrelay_state SET outbox = 'former'")
-		must(t, r.WriteState(t.Context(), r.Conn.PgConn(), r.Info, state.State{Phase: phase}))
-		if got, err := r.Read(t.Context(), r.Conn, r.Info); err != nil || got.Phase != cmp.Or(phase, own.Phase) {
+		must(t, state.PhaseOf(r.Outbox).Write(t.Context(), r.Conn.PgConn(), r.Info, state.State{Phase: phase}))
+		if got, err := state.PhaseOf(r.Outbox).Read(t.Context(), r.Conn, r.Info); err != nil || got.Phase != cmp.Or(phase, own.Phase) {
 			t.Errorf("with the phase %q under the present name, the state is %+v, %v", phase, got, err)
 		}
 	}
 
-	other := state.For(r.Replaced())
-	_, err := other.Read(t.Context(), r.Conn, r.Info)
+	other := r.Replaced()
+	_, err := state.PhaseOf(other).Read(t.Context(), r.Conn, r.Info)
 	storetest.ExpectGuard(t, "Read", err)
-	storetest.ExpectGuard(t, "WriteState", other.WriteState(t.Context(), r.Conn.PgConn(), r.Info, own))
+	storetest.ExpectGuard(t, "Write", state.PhaseOf(other).Write(t.Context(), r.Conn.PgConn(), r.Info, own))
 }
 
 func TestPolledRows(t *testing.T) {
@@ -65,13 +65,13 @@ func TestPolledRows(t *testing.T) {
 		for id := first; id < first+count; id++ {
 			rows = append(rows, checkpoint.Row{RowID: id})
 		}
-		if added, err := r.AddPolled(ctx, r.Conn, r.Info.TableOID, rows, delivered); err != nil || !added {
-			t.Fatalf("AddPolled = %t, %v", added, err)
+		if added, err := state.PolledOf(r.Outbox).Add(ctx, r.Conn, r.Info.TableOID, rows, delivered); err != nil || !added {
+			t.Fatalf("Add = %t, %v", added, err)
 		}
 	}
 	listed := func(id int64, from pglogrepl.LSN) bool {
 		t.Helper()
-		set, err := r.ReadPolled(ctx, r.Conn, from)
+		set, err := state.PolledOf(r.Outbox).Read(ctx, r.Conn, from)
 		must(t, err)
 		return set.Contains(checkpoint.Row{RowID: id})
 	}
@@ -110,15 +110,15 @@ func TestPolledRows(t *testing.T) {
 		add(1, 1, 0)
 		r.Exec(t, "UPDATE walrelay_state SET shard = 82175")
 		defer r.Lock(t, "walrelay_state", "true")()
-		if added, err := r.AddPolled(ctx, r.Conn, r.Info.TableOID, []checkpoint.Row{{RowID: 2}}, 0); err != nil || added {
-			t.Errorf("AddPolled = %t, %v", added, err)
+		if added, err := state.PolledOf(r.Outbox).Add(ctx, r.Conn, r.Info.TableOID, []checkpoint.Row{{RowID: 2}}, 0); err != nil || added {
+			t.Errorf("Add = %t, %v", added, err)
 		}
 	})
 
-	_, err := state.For(r.Replaced()).AddPolled(ctx, r.Conn, r.Info.TableOID, []checkpoint.Row{{RowID: 1}}, 0)
-	storetest.ExpectGuard(t, "AddPolled", err)
+	_, err := state.PolledOf(r.Replaced()).Add(ctx, r.Conn, r.Info.TableOID, []checkpoint.Row{{RowID: 1}}, 0)
+	storetest.ExpectGuard(t, "Add", err)
 	r.ExpectGuardOf(t, "polled-read", func(o *table.Outbox) error {
-		_, err := state.For(o).ReadPolled(ctx, r.Conn, 0)
+		_, err := state.PolledOf(o).Read(ctx, r.Conn, 0)
 		return err
 	})
 }
@@ -128,15 +128,15 @@ func TestRowsOfTheInitialSnapshot(t *testing.T) {
 	ctx := t.Context()
 	r.Exec(t, `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, published_at)
 		SELECT lpad(n::text, 32, '0')::uuid, '', '', '', CASE n WHEN 5 THEN now() END FROM generate_series(1, 5) n`)
-	must(t, r.RequestSnapshot(ctx, r.Conn, r.Info, slotName))
-	_, err := r.TakeSnapshot(ctx, r.Conn.PgConn(), r.Info)
+	must(t, state.SnapshotOf(r.Outbox).Request(ctx, r.Conn, r.Info, slotName))
+	_, err := state.SnapshotOf(r.Outbox).Take(ctx, r.Conn.PgConn(), r.Info)
 	must(t, err)
 	r.Exec(t, `INSERT INTO walrelay_state (outbox, shard, table_oid, system_id, snapshot)
 		VALUES ('other', 131073, 1, 1, '{1,2,3}'), ('outbox', 131074, 1, 1, '{1,7}'), ('outbox', 131075, 1, 1, '{8}')`)
 
 	next := func(want string) *state.SnapshotChunk {
 		t.Helper()
-		chunk, err := r.NextSnapshotChunk(ctx, r.Conn, r.Info)
+		chunk, err := state.SnapshotOf(r.Outbox).NextChunk(ctx, r.Conn, r.Info)
 		if err != nil || chunk == nil || chunk.IDs != want {
 			t.Fatalf("the next chunk is %+v, %v; want %s", chunk, err, want)
 		}
@@ -148,14 +148,14 @@ func TestRowsOfTheInitialSnapshot(t *testing.T) {
 
 	expectUnfinished := func(want bool) {
 		t.Helper()
-		if record, _, err := r.ReadSlot(ctx, r.Conn); err != nil || record.UnfinishedSnapshot != want {
+		if record, _, err := state.SlotOf(r.Outbox).Read(ctx, r.Conn); err != nil || record.UnfinishedSnapshot != want {
 			t.Errorf("the snapshot is unfinished: %t, %v; want %t", record.UnfinishedSnapshot, err, want)
 		}
 	}
 
 	expectUnfinished(true)
 	r.ExpectGuardOf(t, "snapshot-progress", func(o *table.Outbox) error {
-		chunk, err := state.For(o).NextSnapshotChunk(ctx, r.Conn, r.Info)
+		chunk, err := state.SnapshotOf(o).NextChunk(ctx, r.Conn, r.Info)
 		must(t, err)
 		return chunk.Clear(ctx, r.Conn)
 	})
@@ -167,11 +167,11 @@ func TestRowsOfTheInitialSnapshot(t *testing.T) {
 	must(t, chunk.Clear(ctx, r.Conn))
 	next("{1,7}")
 
-	storetest.ExpectGuard(t, "CancelSnapshot", state.For(r.Replaced()).CancelSnapshot(ctx, r.Conn))
-	must(t, r.CancelSnapshot(ctx, r.Conn))
+	storetest.ExpectGuard(t, "Cancel", state.SnapshotOf(r.Replaced()).Cancel(ctx, r.Conn))
+	must(t, state.SnapshotOf(r.Outbox).Cancel(ctx, r.Conn))
 	expectUnfinished(false)
 	r.Expect(t, "SELECT snapshot FROM walrelay_state WHERE shard >= 131072 ORDER BY shard", slotName+" {1,2,3}")
-	if chunk, err := r.NextSnapshotChunk(ctx, r.Conn, r.Info); err != nil || chunk != nil {
+	if chunk, err := state.SnapshotOf(r.Outbox).NextChunk(ctx, r.Conn, r.Info); err != nil || chunk != nil {
 		t.Errorf("after the cancellation, the next chunk is %+v, %v", chunk, err)
 	}
 }

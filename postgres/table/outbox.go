@@ -124,3 +124,9 @@ func (o Outbox) WithoutPublication() *Outbox {
 	o.Names = nil
 	return &o
 }
+
+// ForShard returns a copy with another Shard. It keeps the Names, which slot.Manager.ForShard replaces too.
+func (o Outbox) ForShard(id shard.ID) *Outbox {
+	o.Shard = id
+	return &o
+}

@@ -46,9 +46,9 @@ func (a Acceptance) Store(ctx context.Context) error {
 	return a.withPlan(ctx, func(conn *pgx.Conn, info table.Info, p acceptPlan) error {
 		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 			for id, settings := range p.next {
-				write := state.For(a.Outbox).Shard(id).AmendSettings
+				write := state.SettingsOf(a.Outbox.ForShard(id)).Amend
 				if p.firstStart {
-					write = state.For(a.Outbox).Shard(id).WriteSettings
+					write = state.SettingsOf(a.Outbox.ForShard(id)).Write
 				}
 				if err := write(ctx, conn, info, settings); err != nil {
 					return err
@@ -99,7 +99,7 @@ func (a Acceptance) withPlan(ctx context.Context, f func(*pgx.Conn, table.Info, 
 			return err
 		}
 		for id := range p.next {
-			if err := state.For(a.Outbox).Shard(id).CheckOwnMarks(ctx, conn, info); err != nil {
+			if err := state.CheckOwnMarks(ctx, conn, a.Outbox.ForShard(id), info); err != nil {
 				return err
 			}
 		}
@@ -113,13 +113,12 @@ func (a Acceptance) withPlan(ctx context.Context, f func(*pgx.Conn, table.Info, 
 
 func (a Acceptance) plan(ctx context.Context, conn *pgx.Conn, info table.Info) (acceptPlan, error) {
 	p := acceptPlan{next: make(map[shard.ID]state.Settings)}
-	t := state.For(a.Outbox)
-	found, err := t.ReadOwnTables(ctx, conn)
+	found, err := state.For(a.Outbox).ReadOwnTables(ctx, conn)
 	if err != nil {
 		return p, err
 	}
 
-	records, err := t.ReadRecords(ctx, conn, info)
+	records, err := state.SettingsOf(a.Outbox).ReadRecords(ctx, conn, info)
 	if err != nil {
 		return p, err
 	}
@@ -187,7 +186,7 @@ func (a Acceptance) checkNoLeader(ctx context.Context, conn *pgx.Conn, info tabl
 }
 
 func (a Acceptance) leaderError(ctx context.Context, conn *pgx.Conn, info table.Info, d Differences, session string) error {
-	records, _ := state.For(a.Outbox).ReadRecords(ctx, conn, info) // the session identifies the leader too
+	records, _ := state.SettingsOf(a.Outbox).ReadRecords(ctx, conn, info) // the session identifies the leader too
 	if i := slices.IndexFunc(records, func(r state.Record) bool { return r.Leader != "" }); i >= 0 {
 		session = records[i].Leader + ", " + session
 	}

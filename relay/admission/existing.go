@@ -178,7 +178,7 @@ func (o Options) Unknown(ctx context.Context, conn *pgx.Conn, info table.Info, r
 	}
 
 	if o.Existing == PublishRows && info.HasPublishedAt {
-		publish, err = state.For(o.Outbox).MarkedByHand(ctx, conn, info)
+		publish, err = state.MarkedByHand(ctx, conn, o.Outbox, info)
 		if err != nil {
 			return publish, false, err
 		}

@@ -42,7 +42,7 @@ func isAbandoned(trial state.Trial) bool {
 // beginStart runs at the end of Ensure. It prepares the first start of a stream that will not call ApplyExisting.
 func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info, trial state.Trial) error {
 	if trial.Open && t.Settings.admitted.Converted { // an earlier release neither renews a trial nor ends it when it publishes
-		if _, err := state.For(t.Outbox).RenewTrial(ctx, conn, true); err != nil {
+		if err := state.TrialOf(t.Outbox).End(ctx, conn); err != nil {
 			return err
 		}
 		trial = state.Trial{}
@@ -58,7 +58,7 @@ func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info
 		return nil
 	}
 
-	stored, err := state.For(t.Outbox).Read(ctx, conn, info)
+	stored, err := state.PhaseOf(t.Outbox).Read(ctx, conn, info)
 	switch {
 	case err != nil:
 		return err
@@ -80,13 +80,13 @@ func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info
 // restartWithoutKeep checks and publishes the rows that a first start with keep has left pending before it published anything.
 func (t *Tables) restartWithoutKeep(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	if t.Existing == SkipRows { // only the slot shows which rows were written since, and it can be dropped before they are sent
-		return state.For(t.Outbox).UnfinishedFirstStartError()
+		return state.UnfinishedFirstStartError(t.Outbox)
 	}
 
 	if err := t.checkAbandoned(ctx, conn, info, "no relay has published it"); err != nil {
 		return err
 	}
-	if err := state.For(t.Outbox).WriteState(ctx, conn.PgConn(), info, state.State{Phase: state.Polling}); err != nil { // the old rows come first
+	if err := state.PhaseOf(t.Outbox).Write(ctx, conn.PgConn(), info, state.State{Phase: state.Polling}); err != nil { // the old rows come first
 		return err
 	}
 	return t.writeTrial(ctx, conn, info, state.Trial{CheckTopics: t.trial.CheckTopics})
@@ -112,7 +112,7 @@ func (t *Tables) ApplyExisting(ctx context.Context, conn *pgx.Conn, info table.I
 }
 
 func (t *Tables) writeTrial(ctx context.Context, conn *pgx.Conn, info table.Info, trial state.Trial) error {
-	open, err := state.For(t.Outbox).WriteTrial(ctx, conn, info, trial)
+	open, err := state.TrialOf(t.Outbox).Write(ctx, conn, info, trial)
 	t.trial = trial
 	t.abandoned = false
 	t.InTrial.Store(open && !trial.Keep)
@@ -121,7 +121,7 @@ func (t *Tables) writeTrial(ctx context.Context, conn *pgx.Conn, info table.Info
 
 // StartPolling takes the remaining steps for a polling session that is not paused. It returns the state that it has found.
 func (t *Tables) StartPolling(ctx context.Context, conn *pgx.Conn, info table.Info) (state.State, error) {
-	stored, err := state.For(t.Outbox).Read(ctx, conn, info)
+	stored, err := state.PhaseOf(t.Outbox).Read(ctx, conn, info)
 	if err != nil {
 		return stored, err
 	}
@@ -130,7 +130,7 @@ func (t *Tables) StartPolling(ctx context.Context, conn *pgx.Conn, info table.In
 		if err := t.ApplyExisting(ctx, conn, info); err != nil {
 			return stored, err
 		}
-		if err := state.For(t.Outbox).WriteState(ctx, conn.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
+		if err := state.PhaseOf(t.Outbox).Write(ctx, conn.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
 			return stored, err
 		}
 	}
@@ -214,8 +214,7 @@ func (t *Tables) finishChecks(ctx context.Context, conn *pgx.Conn, info table.In
 	if !t.trial.Keep {
 		return nil
 	}
-	_, err := state.For(t.Outbox).RenewTrial(ctx, conn, true) // the settings now record keep
-	return err
+	return state.TrialOf(t.Outbox).End(ctx, conn) // the settings now record keep
 }
 
 // StartPaused takes step 3 ahead of step 2 if the relay is paused, unless it would wait. A relay that waits would
@@ -225,7 +224,7 @@ func (t *Tables) StartPaused(ctx context.Context, conn *pgx.Conn, info table.Inf
 		return nil
 	}
 
-	pause, err := state.For(t.Outbox).ReadPause(ctx, conn)
+	pause, err := state.PauseOf(t.Outbox).Read(ctx, conn)
 	if err != nil || pause.Since.IsZero() {
 		return err
 	}
@@ -261,7 +260,7 @@ func (t *Tables) storeFirstSettings(ctx context.Context, conn *pgx.Conn, info ta
 // CheckFirstStart reports whether the first start is still to come, unfinished or abandoned, and returns the error with
 // which the relay would refuse to start now. It changes no row of the outbox, and logs nothing.
 func (o Options) CheckFirstStart(ctx context.Context, conn *pgx.Conn, info table.Info) (firstStart bool, err error) {
-	stored, why, err := state.For(o.Outbox).ReadState(ctx, conn, info)
+	stored, why, err := state.PhaseOf(o.Outbox).ReadIfAvailable(ctx, conn, info)
 	if err != nil || why != "" {
 		return false, err
 	}
@@ -269,12 +268,12 @@ func (o Options) CheckFirstStart(ctx context.Context, conn *pgx.Conn, info table
 		return true, o.CheckExisting(ctx, conn, info)
 	}
 
-	trial, err := state.For(o.Outbox).QueueTrial(ctx, postgres.NewBatch(conn))()
+	trial, err := state.TrialOf(o.Outbox).Queue(ctx, postgres.NewBatch(conn))()
 	if err != nil || (!isAbandoned(trial) && !trial.CheckTopics) {
 		return false, err
 	}
 
-	last, err := state.For(o.Outbox).QueueRecord(ctx, postgres.NewBatch(conn), info)()
+	last, err := state.SettingsOf(o.Outbox).QueueRecord(ctx, postgres.NewBatch(conn), info)()
 	if err != nil || last.Converted { // see beginStart
 		return false, err
 	}

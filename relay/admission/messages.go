@@ -15,7 +15,7 @@ import (
 // CheckPrefix returns the error, if any, with which a relay refuses to start because it would skip the
 // logical messages of its outbox, or publish those of another. It is read-only.
 func CheckPrefix(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) error {
-	return checkPrefix(ctx, conn, o, info, state.For(o).QueueMessages(ctx, postgres.NewBatch(conn), info))
+	return checkPrefix(ctx, conn, o, info, state.MessagesOf(o).Queue(ctx, postgres.NewBatch(conn), info))
 }
 
 func checkPrefix(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, messages func() (state.Messages, error)) error {
@@ -24,7 +24,7 @@ func checkPrefix(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info tabl
 		return err
 	}
 
-	if err := state.For(o).CheckMessages(stored, info); err != nil {
+	if err := stored.Check(o, info); err != nil {
 		return err
 	}
 

@@ -175,7 +175,7 @@ func (c Candidate) missingVariables(last state.Record) (missing Differences) {
 	for _, d := range c.compare(last.Current) {
 		switch {
 		case d.Variable == ServiceVariable || !c.lacks(last, d.Variable):
-		case d.Variable == "RELAY_AFTER_PUBLISH" && d.Stored == string(checkpoint.Keep): // state.Table.CheckSettings decides
+		case d.Variable == "RELAY_AFTER_PUBLISH" && d.Stored == string(checkpoint.Keep): // state.Successor decides
 		case leavesKeep && d.Variable == "OUTBOX_COLUMN_PUBLISHED_AT" && c.Info.HasOwnMarks(c.Outbox.Columns.PublishedAt): // migrate mark prints that value
 		case d.Variable == "OUTBOX_PUBLISHED" && !slices.ContainsFunc(table.StatusColumns(d.Stored), c.hasColumn): // its columns were dropped
 		default:

@@ -159,7 +159,7 @@ func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info ta
 func readStored(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (state.Record, state.OwnTables, error) {
 	b := postgres.NewBatch(conn)
 	ownTables := state.For(o).QueueOwnTables(ctx, b)
-	record := state.For(o).QueueRecord(ctx, b, info)
+	record := state.SettingsOf(o).QueueRecord(ctx, b, info)
 
 	found, err := ownTables()
 	if err != nil {

@@ -64,15 +64,21 @@ func (g *Gate) queueAdmit(ctx context.Context, b *postgres.Batch, info table.Inf
 
 // queueChecks compares the relay's settings with the stored sharding record and settings, and then stores them.
 func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.Info) func() (delivery.Admission, error) {
-	sharding := state.For(g.Outbox).QueueSharding(ctx, b, info)
-	settings := state.For(g.Outbox).QueueCheckSettings(ctx, b, info, g.Streams)
+	sharding := state.ShardingOf(g.Outbox).Queue(ctx, b, info)
+	settings := state.SettingsOf(g.Outbox).QueueRecord(ctx, b, info)
 	return func() (delivery.Admission, error) {
 		layout, err := g.checkRecord(ctx, b.Conn, info, sharding)
 		if err != nil {
 			return delivery.Admission{}, err
 		}
 
-		stored, leavesKeep, err := settings()
+		last, err := settings()
+		if err != nil {
+			return delivery.Admission{}, err
+		}
+
+		stored := last.Settings
+		leavesKeep, err := state.Successor{Outbox: g.Outbox, Streams: g.Streams}.CheckAgainst(ctx, b.Conn, info, stored)
 		if err != nil {
 			return delivery.Admission{}, err
 		}
@@ -85,7 +91,7 @@ func (g *Gate) queueChecks(ctx context.Context, b *postgres.Batch, info table.In
 
 		g.unstored = stored.IsZero()
 		if g.unstored && g.settings.admitted.Malformed { // every later write preserves part of the entry, and would fail
-			return a, state.For(g.Outbox).WriteSettings(ctx, b.Conn, info, stored)
+			return a, state.SettingsOf(g.Outbox).Write(ctx, b.Conn, info, stored)
 		}
 		if g.unstored {
 			return a, nil
@@ -114,11 +120,11 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 	switch {
 	case reflect.DeepEqual(current, stored):
 	case stored.IsZero():
-		err = state.For(g.Outbox).WriteFirstSettings(ctx, conn, info, current)
+		err = state.SettingsOf(g.Outbox).WriteFirst(ctx, conn, info, current)
 	case current.Matches(stored) && current.Marking == stored.Marking:
-		err = state.For(g.Outbox).AmendSettings(ctx, conn, info, current)
+		err = state.SettingsOf(g.Outbox).Amend(ctx, conn, info, current)
 	default:
-		err = state.For(g.Outbox).WriteSettings(ctx, conn, info, current)
+		err = state.SettingsOf(g.Outbox).Write(ctx, conn, info, current)
 	}
 
 	cluster := stored.Routing.Cluster
@@ -155,7 +161,7 @@ func StoredSettings(transactional bool, o *table.Outbox) state.Settings {
 // initSharding applies RELAY_SHARDS to a table that has never had a leader or a slot.
 func (g *Gate) initSharding(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	o := g.Outbox
-	stored, why, err := state.For(o).ReadState(ctx, conn, info)
+	stored, why, err := state.PhaseOf(o).ReadIfAvailable(ctx, conn, info)
 	switch {
 	case err != nil:
 		return err
@@ -165,7 +171,7 @@ func (g *Gate) initSharding(ctx context.Context, conn *pgx.Conn, info table.Info
 		return &postgres.FatalError{Reason: "RELAY_SHARDS requires walrelay_state", Remedy: why}
 	}
 
-	sharding, err := state.For(o).ReadSharding(ctx, conn, info)
+	sharding, err := state.ShardingOf(o).Read(ctx, conn, info)
 	if err != nil {
 		return err
 	}
@@ -205,12 +211,12 @@ func (g *Gate) initSharding(ctx context.Context, conn *pgx.Conn, info table.Info
 		return err
 	}
 
-	return state.For(o).InitSharding(ctx, conn, info, state.Sharding{Count: o.Shard.Count, Key: key})
+	return state.ShardingOf(o).Init(ctx, conn, info, state.Sharding{Count: o.Shard.Count, Key: key})
 }
 
 // check returns the sharding record in effect, and a *closedError if the relay may not publish now.
 func (g *Gate) Check(ctx context.Context, conn *pgx.Conn, info table.Info) (state.Sharding, error) {
-	return g.checkRecord(ctx, conn, info, state.For(g.Outbox).QueueSharding(ctx, postgres.NewBatch(conn), info))
+	return g.checkRecord(ctx, conn, info, state.ShardingOf(g.Outbox).Queue(ctx, postgres.NewBatch(conn), info))
 }
 
 func (g *Gate) checkRecord(ctx context.Context, conn *pgx.Conn, info table.Info, read func() (state.Sharding, error)) (state.Sharding, error) {
@@ -223,7 +229,7 @@ func (g *Gate) checkRecord(ctx context.Context, conn *pgx.Conn, info table.Info,
 	if err := sharding.Check(o); err != nil {
 		return sharding, &ClosedError{err}
 	}
-	if err := state.For(o).CheckKey(sharding, info); err != nil {
+	if err := sharding.CheckKey(o, info); err != nil {
 		return sharding, err
 	}
 	if !sharding.Stop && sharding.StopAt == 0 {
@@ -237,7 +243,7 @@ func (g *Gate) checkRecord(ctx context.Context, conn *pgx.Conn, info table.Info,
 
 	if !holders.Reshard {
 		// The command was interrupted, or has finished since the first read.
-		if now, err := state.For(o).ReadSharding(ctx, conn, info); err != nil || now != sharding {
+		if now, err := state.ShardingOf(o).Read(ctx, conn, info); err != nil || now != sharding {
 			return sharding, errors.Join(err, &ClosedError{})
 		}
 		sharding.Stop = false

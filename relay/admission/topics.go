@@ -79,7 +79,7 @@ func (o Options) checkTopics(ctx context.Context, conn *pgx.Conn, info table.Inf
 		if err != nil {
 			return err
 		}
-		stored, _, err := state.For(o.Outbox).ReadState(ctx, conn, info)
+		stored, _, err := state.PhaseOf(o.Outbox).ReadIfAvailable(ctx, conn, info)
 		if err != nil || (own.Slot && stored.Phase == state.Unknown) {
 			return err
 		}

@@ -26,7 +26,7 @@ func (r *retention) excludeUnsent(ctx context.Context, conn *pgx.Conn, streams b
 		unstored = r.unstored()
 	}
 
-	record, err := state.For(&r.outbox).ReadIgnored(ctx, conn, r.rows.info)
+	record, err := state.IgnoredOf(&r.outbox).Read(ctx, conn, r.rows.info)
 	if err != nil {
 		return err
 	}

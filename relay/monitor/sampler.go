@@ -328,7 +328,7 @@ func (smp *sampler) readStateTable(ctx context.Context, s *sample) error {
 		return err
 	}
 
-	record, gap, err := state.For(&smp.outbox).ReadSlot(ctx, smp.conn)
+	record, gap, err := state.SlotOf(&smp.outbox).Read(ctx, smp.conn)
 	if err != nil {
 		return err
 	}
@@ -337,14 +337,14 @@ func (smp *sampler) readStateTable(ctx context.Context, s *sample) error {
 	smp.deletesRows = record.DeletedAt != 0
 
 	if smp.outbox.AfterPublish != checkpoint.Keep && !smp.pooled {
-		stored, err := state.For(&smp.outbox).ReadSettings(ctx, smp.conn, smp.server)
+		stored, err := state.SettingsOf(&smp.outbox).Read(ctx, smp.conn, smp.server)
 		if err != nil && !postgres.IsRefused(smp.conn, err) {
 			return err
 		}
 		s.LeavingKeep = stored.Keeps()
 	}
 
-	paused, err := state.For(&smp.outbox).ReadPause(ctx, smp.conn)
+	paused, err := state.PauseOf(&smp.outbox).Read(ctx, smp.conn)
 	if err == nil {
 		s.Paused = paused
 	}

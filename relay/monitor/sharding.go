@@ -11,7 +11,7 @@ import (
 // readSharding reports a shard count that differs from RELAY_SHARDS, and an unfinished change of it.
 // A standby would not notice either, because it never gets the advisory lock.
 func (smp *sampler) readSharding(ctx context.Context, s *sample) error {
-	sharding, err := state.For(&smp.outbox).ReadSharding(ctx, smp.conn, smp.server)
+	sharding, err := state.ShardingOf(&smp.outbox).Read(ctx, smp.conn, smp.server)
 	if err != nil {
 		return err
 	}

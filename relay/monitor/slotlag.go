@@ -185,7 +185,7 @@ func (smp *sampler) peekSlot(ctx context.Context, s *sample) ([]ToDo, error) {
 		return nil, nil
 	}
 
-	age, err := state.For(&smp.outbox).SlotRecordAge(ctx, smp.conn)
+	age, err := state.SlotOf(&smp.outbox).Age(ctx, smp.conn)
 	if err != nil {
 		return nil, err
 	}

@@ -37,7 +37,7 @@ func (c *change) survey(ctx context.Context) (all oldShards, err error) {
 	err = c.eachShard(ctx, c.sharding.Count, func(m *slot.Manager) (err error) {
 		s := oldShard{slots: m}
 		why := ""
-		s.state, why, err = state.For(m.Outbox).ReadState(ctx, c.conn, c.info)
+		s.state, why, err = state.PhaseOf(m.Outbox).ReadIfAvailable(ctx, c.conn, c.info)
 		if err != nil {
 			return err
 		}
@@ -45,17 +45,17 @@ func (c *change) survey(ctx context.Context) (all oldShards, err error) {
 			return &postgres.FatalError{Reason: "shards require walrelay_state", Remedy: why}
 		}
 
-		messages, err := state.For(m.Outbox).ReadMessages(ctx, c.conn, c.info)
-		if err := cmp.Or(err, state.For(m.Outbox).CheckMessages(messages, c.info)); err != nil {
+		messages, err := state.MessagesOf(m.Outbox).Read(ctx, c.conn, c.info)
+		if err := cmp.Or(err, messages.Check(m.Outbox, c.info)); err != nil {
 			return err
 		}
 
-		s.record, s.gap, err = state.For(m.Outbox).ReadSlot(ctx, c.conn)
+		s.record, s.gap, err = state.SlotOf(m.Outbox).Read(ctx, c.conn)
 		if err != nil {
 			return err
 		}
 
-		s.settings, err = state.For(m.Outbox).ReadSettings(ctx, c.conn, c.info)
+		s.settings, err = state.SettingsOf(m.Outbox).Read(ctx, c.conn, c.info)
 		if err != nil {
 			return err
 		}
@@ -131,7 +131,7 @@ func (c *change) check(ctx context.Context, old oldShards, inWAL bool) error {
 	stream := fmt.Sprintf("run a relay with RELAY_SHARDS=%d until every shard streams, then repeat this command without --from-table", c.sharding.Count)
 	switch {
 	case inWAL:
-		p, err := c.state.ReadTablePause(ctx, c.conn, c.info)
+		p, err := state.PauseOf(c.outbox).ReadAll(ctx, c.conn, c.info)
 		if err == nil && !p.Since.IsZero() {
 			return refuse("the relay is paused, so it cannot finish its stream", "run walrelay resume first, or add --from-table")
 		}
@@ -168,7 +168,7 @@ func (c *change) finishStreams(ctx context.Context) (pglogrepl.LSN, error) {
 
 	c.sharding.Stop = false
 	c.sharding.StopAt = at
-	if err := c.state.WriteSharding(ctx, c.conn, c.info, c.sharding); err != nil {
+	if err := state.ShardingOf(c.outbox).Write(ctx, c.conn, c.info, c.sharding); err != nil {
 		return 0, err
 	}
 	if err := c.lock.Release(ctx); err != nil {

@@ -67,7 +67,7 @@ func (c *change) deferredRows(ctx context.Context, s oldShard) ([]checkpoint.Pen
 		return nil, nil
 	}
 
-	progress, err := state.For(s.slots.Outbox).ReadProgress(ctx, c.conn, c.info, s.slots.Names.Stream())
+	progress, err := state.ProgressOf(s.slots.Outbox).Read(ctx, c.conn, c.info, s.slots.Names.Stream())
 	if err != nil {
 		return nil, err
 	}

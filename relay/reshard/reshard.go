@@ -51,7 +51,6 @@ type Options struct {
 type change struct {
 	options  Options
 	outbox   *table.Outbox
-	state    state.Table
 	conn     *pgx.Conn
 	info     table.Info
 	lock     *leader.Lock   // of the whole table
@@ -93,7 +92,7 @@ func Run(ctx context.Context, o Options) (previous int, err error) {
 
 // open connects and waits for the command's lock.
 func open(ctx context.Context, o Options) (_ *change, err error) {
-	c := &change{options: o, outbox: o.Table.Outbox, state: state.For(o.Table.Outbox), publications: make(map[shard.ID]state.PublicationRecord)}
+	c := &change{options: o, outbox: o.Table.Outbox, publications: make(map[shard.ID]state.PublicationRecord)}
 	c.conn, err = postgres.Connect(ctx, c.outbox.Database, leader.IdleTimeout)
 	if err != nil {
 		return nil, err
@@ -115,7 +114,7 @@ func open(ctx context.Context, o Options) (_ *change, err error) {
 		return nil, err
 	}
 
-	c.sharding, err = c.state.ReadSharding(ctx, c.conn, c.info)
+	c.sharding, err = state.ShardingOf(c.outbox).Read(ctx, c.conn, c.info)
 	c.info = c.outbox.WithShardKey(c.info, c.sharding.Key)
 	return c, err
 }
@@ -131,7 +130,7 @@ func (c *change) run(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		if err := c.state.CheckKey(c.sharding, c.info); err != nil {
+		if err := c.sharding.CheckKey(c.outbox, c.info); err != nil {
 			return err
 		}
 	}
@@ -182,7 +181,7 @@ func (c *change) run(ctx context.Context) (err error) {
 // anew.
 func (c *change) stopRelays(ctx context.Context) error {
 	c.sharding.Stop = true
-	if err := c.state.WriteSharding(ctx, c.conn, c.info, c.sharding); err != nil {
+	if err := state.ShardingOf(c.outbox).Write(ctx, c.conn, c.info, c.sharding); err != nil {
 		return err
 	}
 
@@ -252,12 +251,12 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 	}
 
 	err = pgx.BeginFunc(ctx, c.conn, func(pgx.Tx) error {
-		if err := c.state.SwitchSharding(ctx, c.conn, c.info, c.sharding.Count, next, phase); err != nil {
+		if err := state.ShardingOf(c.outbox).Switch(ctx, c.conn, c.info, c.sharding.Count, next, phase); err != nil {
 			return err
 		}
 
 		err := c.eachShard(ctx, next.Count, func(m *slot.Manager) error { // the count may change again before a relay starts
-			return state.For(m.Outbox).WriteSettings(ctx, c.conn, c.info, settings)
+			return state.SettingsOf(m.Outbox).Write(ctx, c.conn, c.info, settings)
 		})
 		if err != nil {
 			return err

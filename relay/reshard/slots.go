@@ -40,7 +40,7 @@ func (c *change) eachShard(ctx context.Context, count int, f func(*slot.Manager)
 // old shards keep publishing meanwhile.
 func (c *change) prepare(ctx context.Context, inWAL bool) error {
 	c.sharding.Unused = c.options.Count
-	if err := c.state.WriteSharding(ctx, c.conn, c.info, c.sharding); err != nil {
+	if err := state.ShardingOf(c.outbox).Write(ctx, c.conn, c.info, c.sharding); err != nil {
 		return err
 	}
 	if err := c.dropSlots(ctx, c.options.Count); err != nil { // they may predate their publications
@@ -97,8 +97,7 @@ func (c *change) createPublications(ctx context.Context) error {
 // would not do, because a crash of PostgreSQL can undo that.
 func (c *change) startStreamsAt(ctx context.Context, at pglogrepl.LSN, deletedAt int64) error {
 	return c.eachShard(ctx, c.options.Count, func(m *slot.Manager) error {
-		t := state.For(m.Outbox)
-		stored, err := t.ClaimProgress(ctx, c.conn.PgConn(), c.info, state.Progress{Settled: outbox.Position{LSN: at}}, m.Names.Stream())
+		stored, err := state.ProgressOf(m.Outbox).Claim(ctx, c.conn.PgConn(), c.info, state.Progress{Settled: outbox.Position{LSN: at}}, m.Names.Stream())
 		if err != nil {
 			return err
 		}
@@ -106,11 +105,11 @@ func (c *change) startStreamsAt(ctx context.Context, at pglogrepl.LSN, deletedAt
 			return state.ErrLocked
 		}
 
-		if err := t.WritePublication(ctx, c.conn, c.info, c.publications[m.Outbox.Shard]); err != nil {
+		if err := state.PublicationOf(m.Outbox).Write(ctx, c.conn, c.info, c.publications[m.Outbox.Shard]); err != nil {
 			return err
 		}
 
-		_, err = t.WriteSlot(ctx, c.conn, c.info, state.SlotRecord{Slot: m.Names.Slot(), Confirmed: at, DeletedAt: deletedAt})
+		_, err = state.SlotOf(m.Outbox).Write(ctx, c.conn, c.info, state.SlotRecord{Slot: m.Names.Slot(), Confirmed: at, DeletedAt: deletedAt})
 		return err
 	})
 }
@@ -123,7 +122,7 @@ func (c *change) cleanUp(ctx context.Context) error {
 
 	c.sharding.Stop = false
 	c.sharding.StopAt = 0
-	if err := c.state.WriteSharding(ctx, c.conn, c.info, c.sharding); err != nil {
+	if err := state.ShardingOf(c.outbox).Write(ctx, c.conn, c.info, c.sharding); err != nil {
 		return err
 	}
 	if err := c.dropSlots(ctx, c.sharding.Unused); err != nil {
@@ -134,7 +133,7 @@ func (c *change) cleanUp(ctx context.Context) error {
 	}
 
 	c.sharding.Unused = 0
-	return c.state.WriteSharding(ctx, c.conn, c.info, c.sharding)
+	return state.ShardingOf(c.outbox).Write(ctx, c.conn, c.info, c.sharding)
 }
 
 // dropPublications leaves those that it cannot drop to the operator. An unused publication retains no WAL.

@@ -55,7 +55,6 @@ type Controller struct {
 	tableRemoved func() bool
 	log          *slog.Logger
 	slots        *slot.Manager
-	stateTable   state.Table
 	existingRows ExistingRows
 	mayPoll      bool
 	gaps         *prometheus.CounterVec
@@ -112,7 +111,7 @@ type lastStream struct {
 // New returns a Controller and registers its metrics. It opens no connection.
 func New(o Options) *Controller {
 	ctl := &Controller{
-		outbox: o.Deps.Outbox, deps: o.Deps, latest: o.Latest, log: o.Deps.Log, stateTable: state.For(o.Deps.Outbox),
+		outbox: o.Deps.Outbox, deps: o.Deps, latest: o.Latest, log: o.Deps.Log,
 		tableRemoved: o.TableRemoved, existingRows: o.ExistingRows, mayPoll: o.MayPoll, gaps: newGapCounter(o.Registry),
 	}
 	ctl.slots = &slot.Manager{
@@ -120,14 +119,14 @@ func New(o Options) *Controller {
 		Shows: ctl.shows, OnClock: func(before, server, after time.Time) { ctl.clock.Observe(ctl.log, before, server, after) },
 	}
 
-	ctl.polled = Polled{deps: o.Deps, leadership: o.Leadership, stateTable: ctl.stateTable}
+	ctl.polled = Polled{deps: o.Deps, leadership: o.Leadership}
 	ctl.lastStatus.Store(new(slot.Status))
 	return ctl
 }
 
 // StreamName identifies the stream that stored progress belongs to.
 func (ctl *Controller) StreamName() string {
-	return ctl.slots.Names.Stream() + ctl.stateTable.StreamSuffix()
+	return ctl.slots.Names.Stream() + state.StreamSuffix(ctl.outbox)
 }
 
 // Clock returns PostgreSQL's clock, which every check of the slot reads.

@@ -41,7 +41,7 @@ func isExpired(deletedAt int64) bool { return time.Since(time.Unix(deletedAt, 0)
 // decision to give up WAL, because this process may never have streamed.
 func (ctl *Controller) recallDeletes(ctx context.Context, sql *pgx.Conn) error {
 	for _, id := range shard.All(ctl.outbox.Shard.Count) {
-		record, _, err := ctl.stateTable.Shard(id).ReadSlot(ctx, sql)
+		record, _, err := state.SlotOf(ctl.outbox.ForShard(id)).Read(ctx, sql)
 		if err != nil {
 			return err
 		}
@@ -59,7 +59,7 @@ func (ctl *Controller) storeDeletes(ctx context.Context, sql *pgx.Conn, info tab
 		return nil
 	}
 
-	record, _, err := ctl.stateTable.ReadSlot(ctx, sql)
+	record, _, err := state.SlotOf(ctl.outbox).Read(ctx, sql)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (ctl *Controller) storeDeletes(ctx context.Context, sql *pgx.Conn, info tab
 	}
 
 	record.DeletedAt = ctl.deletedAt.Load()
-	_, err = ctl.stateTable.WriteSlot(ctx, sql, info, record)
+	_, err = state.SlotOf(ctl.outbox).Write(ctx, sql, info, record)
 	if errors.Is(err, state.ErrLocked) {
 		return nil // the next check tries again
 	}

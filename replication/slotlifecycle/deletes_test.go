@@ -22,7 +22,8 @@ func (r *rig) recordSlot(t *testing.T, deletedAt int64) {
 	t.Helper()
 	r.server.CreateSlot(slotName)
 	created, _ := r.server.Slot(slotName)
-	_, err := r.stateTable.WriteSlot(t.Context(), r.sql, r.info, state.SlotRecord{Slot: slotName, Confirmed: created.ConfirmedFlushLSN, DeletedAt: deletedAt})
+	record := state.SlotRecord{Slot: slotName, Confirmed: created.ConfirmedFlushLSN, DeletedAt: deletedAt}
+	_, err := state.SlotOf(r.outbox).Write(t.Context(), r.sql, r.info, record)
 	must(t, err)
 }
 
@@ -57,7 +58,7 @@ func TestDeletesThatAPollHasSeenAreStored(t *testing.T) {
 		r.ObserveDeletes(true)
 		_, err := r.guard(t.Context())
 		must(t, err)
-		if record, _, err := r.stateTable.ReadSlot(t.Context(), r.sql); err != nil || record.DeletedAt != time.Now().Unix() {
+		if record, _, err := state.SlotOf(r.outbox).Read(t.Context(), r.sql); err != nil || record.DeletedAt != time.Now().Unix() {
 			t.Errorf("the record is %+v (%v), want the time of the delete", record, err)
 		}
 	})
@@ -156,7 +157,7 @@ func TestGapIsUnrecoveredIfAnotherRelayHasSeenDeletes(t *testing.T) {
 			must(t, err)
 			_, _, err = r.detectGap(ctx, r.sql, r.info, w, state.Streaming)
 			must(t, err)
-			if _, gap, err := r.stateTable.ReadSlot(ctx, r.sql); err != nil || !gap.Open || gap.Unrecovered() != deleted {
+			if _, gap, err := state.SlotOf(r.outbox).Read(ctx, r.sql); err != nil || !gap.Open || gap.Unrecovered() != deleted {
 				t.Errorf("with deletes=%v, the stored gap is %+v (%v)", deleted, gap, err)
 			}
 		})
@@ -208,7 +209,7 @@ func TestDiskGuardSearchesTheSlotForDeletedRows(t *testing.T) {
 			r.server.Flush()
 
 			must(t, r.Abandon(t.Context()))
-			record, _, err := r.stateTable.ReadSlot(t.Context(), r.sql)
+			record, _, err := state.SlotOf(r.outbox).Read(t.Context(), r.sql)
 			must(t, err)
 			if _, kept := r.server.Slot(slotName); kept != c.keeps || (record.DeletedAt != 0) != c.keeps {
 				t.Errorf("%s: the slot is kept: %v, and its record is %+v", name, kept, record)
@@ -234,7 +235,7 @@ func (r *rig) failSearches(t *testing.T, code string) *atomic.Int32 {
 
 func (r *rig) expectKeptSlot(t *testing.T, walOnly bool) {
 	t.Helper()
-	record, _, err := r.stateTable.ReadSlot(t.Context(), r.sql)
+	record, _, err := state.SlotOf(r.outbox).Read(t.Context(), r.sql)
 	must(t, err)
 	if _, kept := r.server.Slot(slotName); !kept || r.WALOnly() != walOnly || (record.DeletedAt != 0) != walOnly {
 		t.Fatalf("the slot is kept: %v, WALOnly is %v, and the record is %+v", kept, r.WALOnly(), record)

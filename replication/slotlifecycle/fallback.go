@@ -72,7 +72,7 @@ func (ctl *Controller) Abandon(ctx context.Context) error {
 		if drop, err := ctl.confirmDrop(ctx, sql, info, status); !drop {
 			return err
 		}
-		if err := ctl.stateTable.WriteState(ctx, sql.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
+		if err := state.PhaseOf(ctl.outbox).Write(ctx, sql.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
 			return err
 		}
 		return ctl.discard(ctx, sql, info, status)
@@ -90,7 +90,7 @@ func (ctl *Controller) CanResume(ctx context.Context, sql *pgx.Conn) (bool, erro
 	if !usable || !ctl.settles() {
 		return usable, nil
 	}
-	_, gap, err := ctl.stateTable.ReadSlot(ctx, sql)
+	_, gap, err := state.SlotOf(ctl.outbox).Read(ctx, sql)
 	return !gap.Open, err
 }
 
@@ -138,13 +138,13 @@ func (ctl *Controller) BeginPolling(ctx context.Context, conn *pgx.Conn, info ta
 // firstUnpublished returns an LSN after every commit that a stream or an earlier handover has
 // published. Without stored progress, that is the end of the WAL.
 func (ctl *Controller) firstUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (pglogrepl.LSN, error) {
-	progress, err := ctl.stateTable.ReadProgress(ctx, sql, info, ctl.StreamName())
+	progress, err := state.ProgressOf(ctl.outbox).Read(ctx, sql, info, ctl.StreamName())
 	if err != nil {
 		return status.Current, err
 	}
 	if !progress.Process.RecordsSlot() {
 		return status.Current, nil
 	}
-	stored, err := ctl.stateTable.Read(ctx, sql, info)
+	stored, err := state.PhaseOf(ctl.outbox).Read(ctx, sql, info)
 	return min(status.Current, max(status.ConfirmedFlush, stored.Until, max(progress.Settled.LSN, progress.Published.LSN)+1)), err
 }

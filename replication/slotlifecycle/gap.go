@@ -70,7 +70,7 @@ func (s *Start) checkContinuity(ctx context.Context, status slot.Status) (_ slot
 // must be the leader.
 func (ctl *Controller) detectGap(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status,
 	phase state.Phase) (state.SlotRecord, state.Gap, error) {
-	record, gap, err := ctl.stateTable.ReadSlot(ctx, conn)
+	record, gap, err := state.SlotOf(ctl.outbox).Read(ctx, conn)
 	if err != nil {
 		return record, gap, err
 	}
@@ -128,7 +128,7 @@ func (ctl *Controller) openGap(ctx context.Context, conn *pgx.Conn, info table.I
 	g.Open = true
 	g = ctl.reportGap(g)
 
-	_, last, err := ctl.stateTable.ReadSlot(ctx, conn)
+	_, last, err := state.SlotOf(ctl.outbox).Read(ctx, conn)
 	if err != nil {
 		return g, err
 	}
@@ -136,7 +136,7 @@ func (ctl *Controller) openGap(ctx context.Context, conn *pgx.Conn, info table.I
 		g.From = min(g.From, last.From)
 	}
 
-	return g, ctl.stateTable.WriteGap(ctx, conn, info, g)
+	return g, state.GapOf(ctl.outbox).Write(ctx, conn, info, g)
 }
 
 // reportGap logs and counts a gap, once even if storing it has to be retried.
@@ -176,7 +176,7 @@ func (s *Start) closeGap(ctx context.Context) error {
 
 	// Log first: an interrupted write can still commit, and no later session would then report the final range.
 	s.lifecycle.logGap("WAL gap closed: the stream resumes after this range", g)
-	if err := s.lifecycle.stateTable.WriteGap(ctx, s.sql, s.info, g); err != nil {
+	if err := state.GapOf(s.outbox).Write(ctx, s.sql, s.info, g); err != nil {
 		return err
 	}
 

@@ -211,7 +211,7 @@ func (ctl *Controller) discard(ctx context.Context, sql *pgx.Conn, info table.In
 
 	// Start at the recorded LSN, in case someone had moved the slot since the last session. If that
 	// is unreadable, the start is unknown.
-	record, _, err := ctl.stateTable.ReadSlot(ctx, sql)
+	record, _, err := state.SlotOf(ctl.outbox).Read(ctx, sql)
 	g := state.Gap{Cause: state.CauseRetainedWAL, To: status.Current}
 	if err == nil {
 		g.From = min(status.ConfirmedFlush, cmp.Or(record.Confirmed, status.ConfirmedFlush))

@@ -120,7 +120,7 @@ func (ctl *Controller) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info 
 	r.Slot = ctl.outbox.Names.Slot()
 	r.Confirmed = status.ConfirmedFlush
 
-	_, err = ctl.stateTable.WriteSlot(ctx, sql, info, r)
+	_, err = state.SlotOf(ctl.outbox).Write(ctx, sql, info, r)
 	if errors.Is(err, state.ErrLocked) {
 		return nil // the first stream stores it
 	}

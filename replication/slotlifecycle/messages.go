@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
+	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
@@ -37,7 +38,7 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 		return o, nil
 	}
 
-	stored, err := s.lifecycle.stateTable.ReadMessages(ctx, s.sql, s.info)
+	stored, err := state.MessagesOf(s.outbox).Read(ctx, s.sql, s.info)
 	if err != nil {
 		return o, err
 	}
@@ -50,7 +51,7 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 		return o, nil
 	}
 
-	return o, s.lifecycle.stateTable.WriteMessages(ctx, s.sql, s.info, next)
+	return o, state.MessagesOf(s.outbox).Write(ctx, s.sql, s.info, next)
 }
 
 // refuseMessages makes outbox_emit fail until acceptMessages, because the next slot may be dropped again.
@@ -59,7 +60,7 @@ func (s *Start) refuseMessages(ctx context.Context) error {
 		return nil
 	}
 
-	stored, err := s.lifecycle.stateTable.ReadMessages(ctx, s.sql, s.info)
+	stored, err := state.MessagesOf(s.outbox).Read(ctx, s.sql, s.info)
 	if err != nil {
 		return err
 	}
@@ -68,14 +69,14 @@ func (s *Start) refuseMessages(ctx context.Context) error {
 	}
 
 	stored.Slot = ""
-	return s.lifecycle.stateTable.WriteMessages(ctx, s.sql, s.info, stored)
+	return state.MessagesOf(s.outbox).Write(ctx, s.sql, s.info, stored)
 }
 
 // checkNoMessages keeps the disk guard of a relay with other settings from dropping a slot with messages.
 func (ctl *Controller) checkNoMessages(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	stored, err := ctl.stateTable.ReadMessages(ctx, conn, info)
+	stored, err := state.MessagesOf(ctl.outbox).Read(ctx, conn, info)
 	if err != nil {
 		return err
 	}
-	return ctl.stateTable.CheckMessages(stored, info)
+	return stored.Check(ctl.outbox, info)
 }

@@ -98,7 +98,7 @@ func newRig(t *testing.T, prefix string) *rig {
 
 func (r *rig) recordMessages(t *testing.T) {
 	t.Helper()
-	must(t, r.stateTable.WriteMessages(t.Context(), r.sql, r.info, state.Messages{Prefix: pgfake.MessagePrefix, Slot: slotName}))
+	must(t, state.MessagesOf(r.outbox).Write(t.Context(), r.sql, r.info, state.Messages{Prefix: pgfake.MessagePrefix, Slot: slotName}))
 }
 
 // A replica with the default settings can reach the disk guard without starting a session, for example
@@ -147,7 +147,7 @@ func TestMessagesAreRefusedUntilANewSlotIsAdopted(t *testing.T) {
 		ctx := t.Context()
 		expectSlot := func(when, want string) {
 			t.Helper()
-			got, err := r.stateTable.ReadMessages(ctx, r.sql, r.info)
+			got, err := state.MessagesOf(r.outbox).Read(ctx, r.sql, r.info)
 			if err != nil || got.Prefix != pgfake.MessagePrefix || got.Slot != want {
 				t.Errorf("%s, the record is %+v (%v), want the prefix and slot %q", when, got, err, want)
 			}

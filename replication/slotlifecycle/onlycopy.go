@@ -157,11 +157,11 @@ type slotRow struct {
 // readUnpublished returns a function that reports whether a row is known not to be on Kafka. Any other may have been deleted
 // because it was published.
 func (ctl *Controller) readUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info) (func(slotRow) bool, error) {
-	stored, err := ctl.stateTable.Read(ctx, sql, info)
+	stored, err := state.PhaseOf(ctl.outbox).Read(ctx, sql, info)
 	if err != nil {
 		return nil, err
 	}
-	progress, err := ctl.stateTable.ReadProgress(ctx, sql, info, ctl.StreamName())
+	progress, err := state.ProgressOf(ctl.outbox).Read(ctx, sql, info, ctl.StreamName())
 	if err != nil {
 		return nil, err
 	}

@@ -128,7 +128,7 @@ func (o *Overlap) findPolled(row checkpoint.Row, commit pglogrepl.LSN) (found, c
 	stored := o.stored
 	if stored == nil {
 		err = o.lookup.Query(func(ctx context.Context, conn *pgx.Conn) (err error) {
-			stored, err = o.lifecycle.stateTable.ReadPolled(ctx, conn, commit)
+			stored, err = state.PolledOf(o.lifecycle.outbox).Read(ctx, conn, commit)
 			o.stored = stored
 			return err
 		})
@@ -153,7 +153,7 @@ func (o *Overlap) reportGap(from pglogrepl.LSN) error {
 	}
 
 	return o.lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
-		err := o.lifecycle.stateTable.WriteGap(ctx, conn, o.info, o.lifecycle.reportGap(g))
+		err := state.GapOf(o.lifecycle.outbox).Write(ctx, conn, o.info, o.lifecycle.reportGap(g))
 		if errors.Is(err, state.ErrLocked) {
 			return nil
 		}

@@ -11,7 +11,6 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/outbox"
-	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
@@ -28,7 +27,6 @@ const (
 type Polled struct {
 	deps       *delivery.Deps
 	leadership *delivery.Leadership
-	stateTable state.Table
 
 	generation atomic.Uint32                // checkpoint.Generation: identifies the last restart of the id sequence
 	target     atomic.Pointer[polledTarget] // nil unless rows are also stored in walrelay_state

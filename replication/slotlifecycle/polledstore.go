@@ -16,7 +16,7 @@ import (
 // application deleted before a poll saw it. A relay that deletes rows, or delivers exactly once,
 // therefore stores polled rows in walrelay_state before it settles them, if the slot will replay them.
 
-// polledTarget holds the arguments for state.Table.AddPolled.
+// polledTarget holds the arguments for state.PolledStore.Add.
 type polledTarget struct {
 	tableOID  uint32
 	delivered pglogrepl.LSN
@@ -86,7 +86,7 @@ func (p *Polled) store(ctx context.Context, conn *pgx.Conn, published []checkpoi
 		return nil
 	}
 
-	added, err := p.stateTable.AddPolled(ctx, conn, target.tableOID, rows, target.delivered)
+	added, err := state.PolledOf(p.deps.Outbox).Add(ctx, conn, target.tableOID, rows, target.delivered)
 	if err != nil {
 		return err
 	}
@@ -137,6 +137,6 @@ func (w *Watcher) StoreStreamed(ctx context.Context, conn *pgx.Conn, rows []chec
 	if len(rows) == 0 || !w.lifecycle.polled.stores(w.info) {
 		return nil
 	}
-	_, err := w.lifecycle.stateTable.AddPolled(ctx, conn, w.info.TableOID, rows, w.record.Confirmed)
+	_, err := state.PolledOf(w.lifecycle.outbox).Add(ctx, conn, w.info.TableOID, rows, w.record.Confirmed)
 	return err
 }

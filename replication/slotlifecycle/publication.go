@@ -121,7 +121,7 @@ func (ctl *Controller) recordPublication(ctx context.Context, conn *pgx.Conn, in
 	}
 
 	if p != r.Publication && ctl.latest.MayHaveState() {
-		err := ctl.stateTable.WritePublication(ctx, conn, info, p)
+		err := state.PublicationOf(ctl.outbox).Write(ctx, conn, info, p)
 		if errors.Is(err, state.ErrLocked) {
 			return nil // the next check tries again
 		}
@@ -185,7 +185,7 @@ func (s *Start) extendGapPastWriters(ctx context.Context) error {
 	}
 
 	s.gap.To = max(s.gap.To, end)
-	return s.lifecycle.stateTable.WriteGap(ctx, s.sql, s.info, s.gap)
+	return state.GapOf(s.outbox).Write(ctx, s.sql, s.info, s.gap)
 }
 
 // reportUnlogged logs each unlogged partition once.

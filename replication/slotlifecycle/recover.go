@@ -142,8 +142,7 @@ func (rec *recovery) run(ctx context.Context) (listed int64, err error) {
 // checkApplies refuses a table that needs no recovery, or on which none is possible.
 func (rec *recovery) checkApplies(ctx context.Context) error {
 	s := rec.start
-	t := rec.start.lifecycle.stateTable
-	stored, why, err := t.ReadState(ctx, s.sql, s.info)
+	stored, why, err := state.PhaseOf(s.outbox).ReadIfAvailable(ctx, s.sql, s.info)
 	if err != nil {
 		return err
 	}
@@ -151,21 +150,21 @@ func (rec *recovery) checkApplies(ctx context.Context) error {
 		return &postgres.FatalError{Reason: "a gap cannot be recovered without walrelay_state", Remedy: why}
 	}
 
-	if err := t.CheckNaming(ctx, s.sql, s.info); err != nil {
+	if err := state.CheckNaming(ctx, s.sql, s.outbox, s.info); err != nil {
 		return err
 	}
 
-	sharding, err := t.ReadSharding(ctx, s.sql, s.info)
+	sharding, err := state.ShardingOf(s.outbox).Read(ctx, s.sql, s.info)
 	if err != nil {
 		return err
 	}
 
-	last, err := t.ReadSettings(ctx, s.sql, s.info)
+	last, err := state.SettingsOf(s.outbox).Read(ctx, s.sql, s.info)
 	if err != nil {
 		return err
 	}
 
-	_, gap, err := t.ReadSlot(ctx, s.sql)
+	_, gap, err := state.SlotOf(s.outbox).Read(ctx, s.sql)
 	if err != nil {
 		return err
 	}
@@ -214,7 +213,7 @@ func (rec *recovery) acquire(ctx context.Context) (*leader.Lock, error) {
 			return nil, err
 		}
 
-		record, gap, err := s.lifecycle.stateTable.ReadSlot(ctx, s.sql)
+		record, gap, err := state.SlotOf(s.outbox).Read(ctx, s.sql)
 		if err != nil {
 			return nil, err
 		}
@@ -271,7 +270,7 @@ func (rec *recovery) secureSlot(ctx context.Context) (err error) {
 		s.record.Horizon.XID = 0
 	}
 
-	_, err = s.lifecycle.stateTable.WriteSlot(ctx, s.sql, s.info, s.record)
+	_, err = state.SlotOf(s.outbox).Write(ctx, s.sql, s.info, s.record)
 	return err
 }
 
@@ -364,8 +363,7 @@ func takeSnapshot(ctx context.Context, conn *pgx.Conn, s *state.State) error {
 // store is step 3. The caller has begun a transaction on the connection of the lock.
 func (rec *recovery) store(ctx context.Context, r recovered) (listed int64, err error) {
 	s := rec.start
-	t := rec.start.lifecycle.stateTable
-	list, err := t.NewSnapshotList(ctx, rec.lock, s.info)
+	list, err := state.SnapshotOf(s.outbox).NewList(ctx, rec.lock, s.info)
 	if err != nil {
 		return 0, err
 	}
@@ -379,12 +377,12 @@ func (rec *recovery) store(ctx context.Context, r recovered) (listed int64, err 
 		return 0, err
 	}
 
-	if err := t.WriteState(ctx, rec.lock.PgConn(), s.info, r.state); err != nil {
+	if err := state.PhaseOf(s.outbox).Write(ctx, rec.lock.PgConn(), s.info, r.state); err != nil {
 		return 0, err
 	}
 
 	g := s.gap
 	g.Open = false
 	g.Recovered = true
-	return listed, t.WriteGap(ctx, rec.lock, s.info, g)
+	return listed, state.GapOf(s.outbox).Write(ctx, rec.lock, s.info, g)
 }

@@ -27,7 +27,7 @@ func (s *Start) takeSnapshot(ctx context.Context, status slot.Status) error {
 	s.onSnapshot()
 	s.log.Info("listing the rows of the initial snapshot", "table", s.outbox.Table.String())
 
-	stored, err := s.lifecycle.stateTable.TakeSnapshot(ctx, s.repl, s.info)
+	stored, err := state.SnapshotOf(s.outbox).Take(ctx, s.repl, s.info)
 	if err == nil {
 		s.stored = stored.Replacing(s.stored)
 	}
@@ -40,7 +40,7 @@ func (s *Start) createSlotForSnapshot(ctx context.Context, status slot.Status) e
 	if err := s.lifecycle.preparePublication(ctx, s.sql, s.info, status, &s.record); err != nil {
 		return err
 	}
-	if err := s.lifecycle.stateTable.RequestSnapshot(ctx, s.sql, s.info, s.outbox.Names.Slot()); err != nil {
+	if err := state.SnapshotOf(s.outbox).Request(ctx, s.sql, s.info, s.outbox.Names.Slot()); err != nil {
 		return err
 	}
 	return s.lifecycle.createSlot(ctx, s.sql, s.repl, s.info, nil)
@@ -50,7 +50,7 @@ func (s *Start) createSlotForSnapshot(ctx context.Context, status slot.Status) e
 // only if an interrupted takeSnapshot left that slot. Any other slot is assumed to come from a previous
 // reader, such as Debezium, that has published the existing rows.
 func (s *Start) resumesSnapshot(ctx context.Context) (bool, error) {
-	snapshot, err := s.lifecycle.stateTable.SnapshotRequested(ctx, s.sql, s.outbox.Names.Slot())
+	snapshot, err := state.SnapshotOf(s.outbox).Requested(ctx, s.sql, s.outbox.Names.Slot())
 	if snapshot {
 		snapshot, _, err = s.lifecycle.existingRows.Unknown(ctx, s.sql, s.info, false) // RELAY_EXISTING_ROWS may have changed since
 	}
@@ -64,7 +64,7 @@ func (s *Start) resumesSnapshot(ctx context.Context) (bool, error) {
 // must already be Polling.
 func (s *Start) cancelSnapshot(ctx context.Context) error {
 	s.log.Warn("RELAY_AFTER_PUBLISH changed during the initial snapshot: publishing all pending rows, including any that the snapshot has already published")
-	if err := s.lifecycle.stateTable.CancelSnapshot(ctx, s.sql); err != nil {
+	if err := state.SnapshotOf(s.outbox).Cancel(ctx, s.sql); err != nil {
 		return err
 	}
 	return ErrNeedsPolling
@@ -75,7 +75,7 @@ func (s *Start) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, er
 	if s.lifecycle.settles() || !s.session.HasState { // with mark and delete, polling publishes the existing rows
 		return nil, nil
 	}
-	return s.lifecycle.stateTable.NextSnapshotChunk(ctx, s.sql, s.info)
+	return state.SnapshotOf(s.outbox).NextChunk(ctx, s.sql, s.info)
 }
 
 // RemoveFromSnapshot removes published rows from the initial snapshot's remaining ids. The previous

@@ -69,7 +69,7 @@ func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
 	ctl.crashes.observeSlot(status, l.Info)
 	f := start.inputs(status)
 	action := Plan(f)
-	if err := action.KeepRefusal(ctl.stateTable); err != nil {
+	if err := action.KeepRefusal(ctl.outbox); err != nil {
 		return nil, err
 	}
 	if l.Session.LacksState() && action.Step != Refuse {
@@ -110,7 +110,7 @@ func (s *Start) examine(ctx context.Context) (slot.Status, error) {
 	}
 
 	if s.session.HasState {
-		s.stored, err = ctl.stateTable.Read(ctx, s.sql, s.info)
+		s.stored, err = state.PhaseOf(ctl.outbox).Read(ctx, s.sql, s.info)
 		if err != nil {
 			return status, err
 		}
@@ -238,7 +238,7 @@ func (s *Start) writeState(ctx context.Context, next state.State) error {
 		}
 	}
 
-	if err := s.lifecycle.stateTable.WriteState(ctx, s.repl, s.info, next); err != nil {
+	if err := state.PhaseOf(s.outbox).Write(ctx, s.repl, s.info, next); err != nil {
 		return err
 	}
 

@@ -49,7 +49,7 @@ func (w *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN)
 
 	switch deadLetters, _ := ctl.deps.DeadLetters.Buffer.Enabled(); {
 	case w.session.HasState:
-		r.Limit, err = ctl.stateTable.WriteSlot(ctx, conn, w.info, r)
+		r.Limit, err = state.SlotOf(ctl.outbox).Write(ctx, conn, w.info, r)
 	case ctl.deps.Guarantee.Transactional() || deadLetters:
 		// Note the LSN in the WAL instead. In at-least-once that keeps a replayed row from being
 		// dead-lettered after newer events of its key. An LSN that passes no row needs no note.

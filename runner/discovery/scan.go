@@ -198,7 +198,7 @@ func (s *Scanner) readSlotRecords(ctx context.Context, conn *pgx.Conn, c *Catalo
 			b = &postgres.Batch{Conn: conn, Combine: true}
 		}
 
-		read := state.For(&table.Outbox{Table: t.Name}).QueueSlot(ctx, b)
+		read := state.SlotOf(&table.Outbox{Table: t.Name}).Queue(ctx, b)
 		reads = append(reads, func() {
 			record, _, err := read()
 			c.tables[i].record = record

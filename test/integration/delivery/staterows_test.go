@@ -17,14 +17,14 @@ import (
 
 // stateRows writes the two rows of walrelay_state that a stream updates continuously.
 type stateRows struct {
-	t     *testing.T
-	table state.Table
-	conn  *pgx.Conn
-	lsn   pglogrepl.LSN
+	t      *testing.T
+	outbox *table.Outbox
+	conn   *pgx.Conn
+	lsn    pglogrepl.LSN
 }
 
 func newStateRows(t *testing.T, conn *pgx.Conn) *stateRows {
-	r := &stateRows{t: t, table: state.For(&table.Outbox{Table: outbox.Table{Schema: "public", Name: "outbox"}}), conn: conn}
+	r := &stateRows{t: t, outbox: &table.Outbox{Table: outbox.Table{Schema: "public", Name: "outbox"}}, conn: conn}
 	r.exec(conn, "SET enable_seqscan = off; SET plan_cache_mode = force_generic_plan") // as on the connection that marks rows
 	r.claim("first")
 	return r
@@ -39,7 +39,7 @@ func (r *stateRows) exec(conn *pgx.Conn, sql string) {
 
 func (r *stateRows) claim(process state.Process) {
 	r.t.Helper()
-	if claimed, err := r.table.ClaimProgress(r.t.Context(), r.conn.PgConn(), table.Info{}, state.Progress{Process: process}, "stream"); !claimed {
+	if claimed, err := state.ProgressOf(r.outbox).Claim(r.t.Context(), r.conn.PgConn(), table.Info{}, state.Progress{Process: process}, "stream"); !claimed {
 		r.t.Fatalf("the progress was not claimed: %v", err)
 	}
 }
@@ -48,12 +48,13 @@ func (r *stateRows) claim(process state.Process) {
 func (r *stateRows) write(wantProgress, wantRecord bool) {
 	r.t.Helper()
 	r.lsn++
-	advanced, err := r.table.AdvanceProgress(r.t.Context(), r.conn, state.Progress{Process: "first", Settled: outbox.Position{LSN: r.lsn}}, "stream", false)
+	progress := state.Progress{Process: "first", Settled: outbox.Position{LSN: r.lsn}}
+	advanced, err := state.ProgressOf(r.outbox).Advance(r.t.Context(), r.conn, progress, "stream", state.CommitAsync)
 	if err != nil || advanced != wantProgress {
 		r.t.Fatalf("progress advanced: %t, %v; want %t", advanced, err, wantProgress)
 	}
 
-	_, err = r.table.WriteSlot(r.t.Context(), r.conn, table.Info{}, state.SlotRecord{Slot: "slot", Confirmed: r.lsn})
+	_, err = state.SlotOf(r.outbox).Write(r.t.Context(), r.conn, table.Info{}, state.SlotRecord{Slot: "slot", Confirmed: r.lsn})
 	if wantRecord && err != nil || !wantRecord && !errors.Is(err, state.ErrLocked) {
 		r.t.Fatalf("write of the slot record: %v; want success: %t", err, wantRecord)
 	}
@@ -61,8 +62,8 @@ func (r *stateRows) write(wantProgress, wantRecord bool) {
 
 func (r *stateRows) expectStored() {
 	r.t.Helper()
-	progress, err := r.table.ReadProgress(r.t.Context(), r.conn, table.Info{}, "stream")
-	record, _, recordErr := r.table.ReadSlot(r.t.Context(), r.conn)
+	progress, err := state.ProgressOf(r.outbox).Read(r.t.Context(), r.conn, table.Info{}, "stream")
+	record, _, recordErr := state.SlotOf(r.outbox).Read(r.t.Context(), r.conn)
 	if err != nil || recordErr != nil || progress.Settled.LSN != r.lsn || record.Confirmed != r.lsn {
 		r.t.Fatalf("stored %+v (%v) and %+v (%v), want LSN %v", progress, err, record, recordErr, r.lsn)
 	}

@@ -19,14 +19,13 @@ const gracePeriod = time.Minute
 func publishedBefore(ctx context.Context, rd *reader.Reader) (time.Time, error) {
 	now := time.Now()
 	before := now.Add(-gracePeriod)
-	states := state.For(rd.Outbox)
-	sharding, err := states.ReadSharding(ctx, rd.Conn, rd.Server)
+	sharding, err := state.ShardingOf(rd.Outbox).Read(ctx, rd.Conn, rd.Server)
 	if err != nil {
 		return before, err
 	}
 
 	for _, id := range shard.All(sharding.Count) {
-		record, gap, err := states.Shard(id).ReadSlot(ctx, rd.Conn)
+		record, gap, err := state.SlotOf(rd.Outbox.ForShard(id)).Read(ctx, rd.Conn)
 		if postgres.IsUnreadable(err) {
 			return before, nil
 		}

@@ -55,7 +55,7 @@ func markedBetween(row *reader.Row) (from, to time.Time) {
 }
 
 func (a *audit) readMarks(ctx context.Context, rd *reader.Reader) (marks, error) {
-	records, err := state.For(rd.Outbox).ReadRecords(ctx, rd.Conn, rd.Server)
+	records, err := state.SettingsOf(rd.Outbox).ReadRecords(ctx, rd.Conn, rd.Server)
 	if err != nil {
 		return marks{}, err
 	}

@@ -49,7 +49,7 @@ func WarnOfOtherSettings(ctx context.Context, stderr io.Writer, cfg config.Confi
 	var info table.Info
 	err = outbox.WithConn(ctx, func(conn *pgx.Conn, described table.Info) (err error) {
 		info = described
-		leaders, err = state.For(outbox).ReadRecords(ctx, conn, info)
+		leaders, err = state.SettingsOf(outbox).ReadRecords(ctx, conn, info)
 		return err
 	})
 	if pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded) {

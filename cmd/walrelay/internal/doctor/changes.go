@@ -23,11 +23,11 @@ const changesCheck = "changed settings"
 
 // checkLastSettings fails if the relay would refuse to succeed the last leader.
 func (d *database) checkLastSettings(ctx context.Context) {
-	if d.refuses(changesCheck, state.For(&d.outbox).CheckOwnMarks(ctx, d.conn, d.server)) {
+	if d.refuses(changesCheck, state.CheckOwnMarks(ctx, d.conn, &d.outbox, d.server)) {
 		return
 	}
 
-	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
+	leavesKeep, err := state.Successor{Outbox: &d.outbox, Streams: d.cfg.Relay.Mode != relay.Polling}.Check(ctx, d.conn, d.server)
 	if postgres.HasCode(err, pgerrcode.ReadOnlySQLTransaction) { // reading the state of a renamed table writes, which only doctor's session cannot
 		err = nil
 	}
@@ -39,9 +39,8 @@ func (d *database) checkLastSettings(ctx context.Context) {
 // checkService fails if the relay would wait at the gate, and warns if a running leader of any shard has other values. It leaves
 // the decision to checkCluster, which gets the id of the Kafka cluster.
 func (d *database) checkService(ctx context.Context) {
-	t := state.For(&d.outbox)
-	all, _ := t.ReadRecords(ctx, d.conn, d.server) // checkSupportTables reports an unusable walrelay_state
-	found, _ := t.ReadOwnTables(ctx, d.conn)       // likewise
+	all, _ := state.SettingsOf(&d.outbox).ReadRecords(ctx, d.conn, d.server) // checkSupportTables reports an unusable walrelay_state
+	found, _ := state.For(&d.outbox).ReadOwnTables(ctx, d.conn)              // likewise
 	shards := shard.All(len(all))
 	holders, err := leader.ReadHolders(ctx, d.conn, d.server.TableOID)
 
@@ -80,7 +79,7 @@ func (d *database) checkService(ctx context.Context) {
 
 // checkPause warns if the relay would wait for walrelay resume.
 func (d *database) checkPause(ctx context.Context) {
-	p, err := state.For(&d.outbox).ReadPause(ctx, d.conn)
+	p, err := state.PauseOf(&d.outbox).Read(ctx, d.conn)
 	if err == nil && !p.Since.IsZero() { // checkSupportTables reports an unusable walrelay_state
 		d.warn(pausedCheck, "publishing has been paused since "+p.Since.UTC().Format(time.RFC3339), shell("walrelay resume"))
 	}
@@ -89,7 +88,7 @@ func (d *database) checkPause(ctx context.Context) {
 // checkStreamNames reports whether the relay would accept the names of its slot and publication. If not, the
 // other checks would advise creating objects with those names.
 func (d *database) checkStreamNames(ctx context.Context) bool {
-	record, _, err := state.For(&d.outbox).ReadSlot(ctx, d.conn)
+	record, _, err := state.SlotOf(&d.outbox).Read(ctx, d.conn)
 	if err != nil { // checkSupportTables reports an unusable walrelay_state
 		return true
 	}

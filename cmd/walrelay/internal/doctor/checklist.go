@@ -120,7 +120,7 @@ func (d *database) tableChecklist(ctx context.Context, deleter advice.Deleter) {
 
 	if d.outbox.AfterPublish == checkpoint.Keep {
 		when := ""
-		if !state.For(&d.outbox).HadLeader(ctx, d.conn, d.server) {
+		if !state.PhaseOf(&d.outbox).HadLeader(ctx, d.conn, d.server) {
 			when = "once a relay streams with the present settings, "
 		}
 		d.todo("keep", "with RELAY_AFTER_PUBLISH=keep there is no automatic recovery from a lost slot, no disk guard, no retention and no replay",

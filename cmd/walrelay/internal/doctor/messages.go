@@ -138,7 +138,7 @@ func (d *database) checkMessageSlot(ctx context.Context) {
 		consequence = "the emit function raises an error, and messages that are emitted directly are lost"
 	)
 
-	stored, err := state.For(&d.outbox).ReadMessages(ctx, d.conn, d.server)
+	stored, err := state.MessagesOf(&d.outbox).Read(ctx, d.conn, d.server)
 	switch name := d.cfg.Replication.Slot; {
 	case err != nil:
 		d.warn(check, err.Error())

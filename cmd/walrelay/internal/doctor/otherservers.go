@@ -55,7 +55,7 @@ func (d *database) checkOtherServers(ctx context.Context) {
 func (d *database) dropCopySteps(ctx context.Context, m *slot.Manager, address, name string) []Step {
 	drop := do("connect to %s, not to the primary, and run there: %s", address, sql("%s", slot.DropSQL(name)).Text)
 
-	shows, _ := state.For(m.Outbox).ReadShows(ctx, d.conn, d.server) // ShowsUnknown after an error
+	shows, _ := state.ReadShows(ctx, d.conn, m.Outbox, d.server) // ShowsUnknown after an error
 	if shows == state.ShowsAll {
 		return []Step{drop}
 	}

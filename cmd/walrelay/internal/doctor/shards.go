@@ -29,7 +29,7 @@ func (d *database) loadShards(ctx context.Context) error {
 
 // hasOnlyNewShards reports whether RELAY_SHARDS is above 1, and no shard has had a leader.
 func (d *database) hasOnlyNewShards(ctx context.Context) bool {
-	hadLeader := func(m *slot.Manager) bool { return state.For(m.Outbox).HadLeader(ctx, d.conn, d.server) }
+	hadLeader := func(m *slot.Manager) bool { return state.PhaseOf(m.Outbox).HadLeader(ctx, d.conn, d.server) }
 	return len(d.shards) > 0 && !slices.ContainsFunc(d.shards, hadLeader)
 }
 
@@ -37,15 +37,14 @@ func (d *database) hasOnlyNewShards(ctx context.Context) bool {
 // silent if neither has shards.
 func (d *database) checkSharding(ctx context.Context) bool {
 	const check = "shards"
-	t := state.For(&d.outbox)
 	count := max(1, d.cfg.Relay.Shards)
-	sharding, err := t.ReadSharding(ctx, d.conn, d.server)
+	sharding, err := state.ShardingOf(&d.outbox).Read(ctx, d.conn, d.server)
 	key := ""
 	server := d.outbox.WithShardKey(d.server, sharding.Key)
 	if err == nil && count > 1 {
 		key, err = d.outbox.ShardKeySQL(server)
 		if err == nil {
-			err = t.CheckKey(sharding, server)
+			err = sharding.CheckKey(&d.outbox, server)
 		}
 	}
 	if err != nil {
@@ -68,10 +67,10 @@ func (d *database) checkSharding(ctx context.Context) bool {
 		return true
 	}
 
-	stored, why, err := t.ReadState(ctx, d.conn, d.server)
+	stored, why, err := state.PhaseOf(&d.outbox).ReadIfAvailable(ctx, d.conn, d.server)
 	status, slotErr := d.slots.Status(ctx, d.conn)
 	switch {
-	case why != "" && !d.creatable(ctx, t.SQLName()):
+	case why != "" && !d.creatable(ctx, state.For(&d.outbox).SQLName()):
 		text, fix := d.explainUnusable(ctx, why)
 		d.fail(check, text+": RELAY_SHARDS requires the state table", fix...)
 	case err == nil && slotErr == nil && stored.Phase == state.Unknown && !status.Slot:

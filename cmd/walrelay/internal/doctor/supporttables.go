@@ -22,8 +22,8 @@ func (d *database) checkSupportTables(ctx context.Context) {
 		return
 	}
 
-	_, why, err := state.For(&d.outbox).ReadState(ctx, d.conn, d.server)
-	// ReadState writes if the outbox was renamed. That fails in doctor's read-only session (25006), but
+	_, why, err := state.PhaseOf(&d.outbox).ReadIfAvailable(ctx, d.conn, d.server)
+	// ReadIfAvailable writes if the outbox was renamed. That fails in doctor's read-only session (25006), but
 	// is no problem for the relay.
 	if postgres.HasCode(err, pgerrcode.ReadOnlySQLTransaction) {
 		why = ""

@@ -98,7 +98,7 @@ func readAnswer(ctx context.Context, conn *pgx.Conn, p config.Pipeline) (answer,
 		return unanswered, err
 	}
 
-	pause, err := state.For(o).ReadTablePause(ctx, conn, table.Info{TableOID: p.TableOID})
+	pause, err := state.PauseOf(o).ReadAll(ctx, conn, table.Info{TableOID: p.TableOID})
 	if err != nil {
 		return acknowledged, err
 	}

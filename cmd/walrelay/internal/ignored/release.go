@@ -70,7 +70,7 @@ func (f flags) release(cmd *cobra.Command, conn *pgx.Conn, o *table.Outbox, info
 		return &postgres.FatalError{Reason: "rows cannot be released without walrelay_state", Remedy: why}
 	}
 
-	record, err := state.For(o).ReadIgnored(ctx, conn, info)
+	record, err := state.IgnoredOf(o).Read(ctx, conn, info)
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (f flags) release(cmd *cobra.Command, conn *pgx.Conn, o *table.Outbox, info
 		}
 	}
 
-	if err := state.For(o).ReleaseIgnored(ctx, conn, info, state.Ignored{Unsent: record.Unsent, Released: now, Intended: f.always}); err != nil {
+	if err := state.IgnoredOf(o).Release(ctx, conn, info, state.Ignored{Unsent: record.Unsent, Released: now, Intended: f.always}); err != nil {
 		return err
 	}
 

@@ -147,7 +147,7 @@ func findOtherSlot(ctx context.Context, conn *pgx.Conn, t *guess.Table) error {
 		return nil
 	}
 
-	leaders, _ := state.For(&table.Outbox{Table: t.Name}).ReadRecords(ctx, conn, table.Info{}) // after an error, the question remains
+	leaders, _ := state.SettingsOf(&table.Outbox{Table: t.Name}).ReadRecords(ctx, conn, table.Info{}) // after an error, the question remains
 	if slices.ContainsFunc(leaders, func(r state.Record) bool { return r.Selection != state.Selection{} }) {
 		t.OtherSlot = ""
 	}

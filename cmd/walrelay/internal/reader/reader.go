@@ -71,7 +71,7 @@ func (r *Reader) prepare(ctx context.Context) (err error) {
 		return err
 	}
 
-	messages, err := state.For(r.Outbox).ReadMessages(ctx, r.Conn, r.Server)
+	messages, err := state.MessagesOf(r.Outbox).Read(ctx, r.Conn, r.Server)
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func (r *Reader) prepare(ctx context.Context) (err error) {
 	}
 
 	if !r.borrowed { // slot recover has checked it before changing the slot
-		if err := state.For(r.Outbox).CheckNaming(ctx, r.Conn, r.Server); err != nil {
+		if err := state.CheckNaming(ctx, r.Conn, r.Outbox, r.Server); err != nil {
 			return err
 		}
 	}

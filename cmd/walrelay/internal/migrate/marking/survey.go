@@ -84,7 +84,7 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 		return err
 	}
 
-	messages, err := state.For(o).ReadMessages(ctx, s.conn, s.info)
+	messages, err := state.MessagesOf(o).Read(ctx, s.conn, s.info)
 	if err != nil {
 		return err
 	}
@@ -191,7 +191,7 @@ FROM pg_class WHERE relkind = 'r' AND (oid = $1 OR oid IN (SELECT relid FROM pg_
 
 // readPublication refuses a publication that would omit the new columns, and notes one that sends more than the relay needs.
 func (s *survey) readPublication(ctx context.Context) error {
-	sharding, err := state.For(s.outbox).ReadSharding(ctx, s.conn, s.info)
+	sharding, err := state.ShardingOf(s.outbox).Read(ctx, s.conn, s.info)
 	if err != nil {
 		return err
 	}

@@ -40,19 +40,19 @@ func TableShows(after checkpoint.AfterPublish, storedKeep, deletes bool) Shows {
 
 // ReadShows is TableShows for a caller that does not stream. If walrelay_state does not exist, only the setting
 // counts. With an error, it returns ShowsUnknown.
-func (t Table) ReadShows(ctx context.Context, conn *pgx.Conn, info table.Info) (Shows, error) {
-	if t.outbox.AfterPublish == checkpoint.Keep {
+func ReadShows(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info) (Shows, error) {
+	if o.AfterPublish == checkpoint.Keep {
 		return ShowsNothing, nil
 	}
 
-	stored, err := t.ReadSettings(ctx, conn, info)
+	stored, err := SettingsOf(o).Read(ctx, conn, info)
 	var record SlotRecord
 	if err == nil {
-		record, _, err = t.ReadSlot(ctx, conn)
+		record, _, err = SlotOf(o).Read(ctx, conn)
 	}
 	if err != nil && !postgres.HasCode(err, pgerrcode.UndefinedTable) {
 		return ShowsUnknown, err
 	}
 
-	return TableShows(t.outbox.AfterPublish, stored.Keeps(), record.DeletedAt != 0), nil
+	return TableShows(o.AfterPublish, stored.Keeps(), record.DeletedAt != 0), nil
 }
