@@ -31,17 +31,18 @@ type Period struct {
 // Routing records the last leader's Kafka cluster.
 type Routing struct {
 	Cluster string `json:"cluster,omitempty"` // its id; empty if it is unknown
+	Present bool   `json:"present,omitempty"` // keeps the object stored without an id, because SettingsStore.ReplaceCluster cannot add it
 
-	// Only released.go uses these.
-	Topic        string `json:"topic"`
+	// Only earlier releases write these; see released.go.
+	Topic        string `json:"topic,omitempty"`
 	TopicMap     string `json:"topic_map,omitempty"`
 	TopicRegex   string `json:"topic_regex,omitempty"`
 	TopicRename  string `json:"topic_rename,omitempty"`
-	AggregateID  string `json:"aggregate_id"`
+	AggregateID  string `json:"aggregate_id,omitempty"`
 	PartitionKey string `json:"partition_key,omitempty"`
 	KeyConverter string `json:"key_converter,omitempty"`
-	Format       string `json:"format"`
-	Partitioner  string `json:"partitioner"`
+	Format       string `json:"format,omitempty"`
+	Partitioner  string `json:"partitioner,omitempty"`
 	Registry     bool   `json:"registry,omitempty"`
 }
 
@@ -53,11 +54,11 @@ type Origin struct {
 	Table    string `json:"table"`
 	Instance string `json:"instance"` // the server's start time and the database's OID
 
-	// Only released.go uses these.
-	Variables    string `json:"variables"`
-	Service      string `json:"service"`
-	ServiceSet   bool   `json:"service_set"`
-	TopicColumns string `json:"topic_columns"`
+	// Only earlier releases write these; see released.go.
+	Variables    string `json:"variables,omitempty"`
+	Service      string `json:"service,omitempty"`
+	ServiceSet   bool   `json:"service_set,omitempty"`
+	TopicColumns string `json:"topic_columns,omitempty"`
 }
 
 // Changes records the deliberate changes of the settings, by the server's clock. Releases up to 0.15.0 store none.

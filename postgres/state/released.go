@@ -3,7 +3,6 @@ package state
 import (
 	"cmp"
 	"maps"
-	"slices"
 	"strings"
 
 	"walrelay/internal/rowstatus"
@@ -11,37 +10,14 @@ import (
 	"walrelay/postgres/table"
 )
 
-// Releases up to 0.16.0 store no table.Profile, but some of its values in other fields. This file converts between the two.
+// Releases up to 0.16.0 store no table.Profile, but some of its values in other fields. This file derives one from those.
 
 // Unrecorded stands for the value of a variable of which such a release has stored only the name.
 const Unrecorded = "(unrecorded)"
 
-// isNew reports whether 0.16.0 takes a name in Origin.Variables for lost even while it is set.
+// isNew reports whether Origin.Variables omits a name even while the variable is set.
 func isNew(name string) bool {
 	return name == "OUTBOX_PUBLISHED" || name == "KAFKA_TOPIC_CONFIG" || name == "ROUTER_SERVICE" || strings.HasPrefix(name, "RELAY_")
-}
-
-func (r *Routing) byVariable() map[string]*string {
-	return map[string]*string{
-		"ROUTER_TOPIC": &r.Topic, "ROUTER_TOPIC_MAP": &r.TopicMap, "ROUTER_TOPIC_REGEX": &r.TopicRegex, "ROUTER_TOPIC_RENAME": &r.TopicRename,
-		"OUTBOX_COLUMN_AGGREGATE_ID": &r.AggregateID, "OUTBOX_COLUMN_PARTITION_KEY": &r.PartitionKey,
-		"ROUTER_KEY_CONVERTER": &r.KeyConverter, "ROUTER_FORMAT": &r.Format, "KAFKA_PARTITIONER": &r.Partitioner,
-	}
-}
-
-// Describe fills in the fields from which 0.16.0 reads the settings of o, so that its gate works beside this release and after
-// a rollback.
-func (l *Leaders) Describe(o *table.Outbox) {
-	own := o.Choices
-	for name, field := range l.Routing.byVariable() {
-		*field = cmp.Or(own.Value(name), own.Defaults[name])
-	}
-	l.Routing.Registry = own.Variables["ROUTER_SCHEMA_REGISTRY_URL"] != ""
-
-	l.Origin.Service = own.Service
-	l.Origin.ServiceSet = own.Variables["ROUTER_SERVICE"] != ""
-	l.Origin.TopicColumns = o.Columns.Topic + " " + o.Columns.AggregateType + " " + o.Columns.EventType
-	l.Origin.Variables = strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(own.Variables)), isNew), ",")
 }
 
 // Convert derives the current profile from what an earlier release has stored. What that does not show is assumed to be as in own.
@@ -92,15 +68,19 @@ func (s *Settings) releasedValues(own table.Choices) map[string]string {
 		values["OUTBOX_COLUMN_AGGREGATE_TYPE"] = columns[1]
 		values["OUTBOX_COLUMN_EVENT_TYPE"] = columns[2]
 	}
-	if s.Routing == (Routing{}) {
+
+	r := s.Routing
+	if r == (Routing{}) {
 		return values
 	}
 
-	for name, field := range s.Routing.byVariable() {
-		values[name] = *field
-	}
+	maps.Copy(values, map[string]string{
+		"ROUTER_TOPIC": r.Topic, "ROUTER_TOPIC_MAP": r.TopicMap, "ROUTER_TOPIC_REGEX": r.TopicRegex, "ROUTER_TOPIC_RENAME": r.TopicRename,
+		"OUTBOX_COLUMN_AGGREGATE_ID": r.AggregateID, "OUTBOX_COLUMN_PARTITION_KEY": r.PartitionKey,
+		"ROUTER_KEY_CONVERTER": r.KeyConverter, "ROUTER_FORMAT": r.Format, "KAFKA_PARTITIONER": r.Partitioner,
+	})
 	values["ROUTER_SCHEMA_REGISTRY_URL"] = ""
-	if s.Routing.Registry {
+	if r.Registry {
 		values["ROUTER_SCHEMA_REGISTRY_URL"] = cmp.Or(own.Value("ROUTER_SCHEMA_REGISTRY_URL"), Unrecorded)
 	}
 	return values

@@ -113,13 +113,12 @@ func (c Candidate) Succeed(last state.Record) state.Settings {
 	s := last.Settings
 	s.Naming = last.NextNaming(c.Outbox)
 	s.Selection = state.SelectionOf(c.Outbox, c.Info)
-	s.Routing.Cluster = cmp.Or(c.Cluster, last.Routing.Cluster)
+	s.Routing = state.Routing{Cluster: cmp.Or(c.Cluster, last.Routing.Cluster), Present: true}
 	s.Origin = c.origin()
 
 	// A difference that has not stopped the relay was accepted. The earlier settings of a copy are those of its original.
 	final := len(c.differences(last)) > 0 || c.isCopy(last)
 	s.Replace(c.Outbox.Choices.Profile, last.Now, final)
-	s.Describe(c.Outbox)
 	return s
 }
 

@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -168,5 +169,13 @@ func TestAcceptTakesOnlyNames(t *testing.T) {
 		if err == nil || !strings.HasPrefix(err.Error(), "RELAY_ACCEPT: ") || strings.Contains(strings.ToLower(err.Error()), "hunter2") {
 			t.Errorf("RELAY_ACCEPT=%s: got %v", value, err)
 		}
+	}
+}
+
+// ReplaceCluster sets a field of the object routing, which jsonb_set would not create.
+func TestRoutingIsStoredWithoutKafka(t *testing.T) {
+	text, err := json.Marshal(play(t, "deploy a cluster=-").stored.Settings)
+	if err != nil || !strings.Contains(string(text), `"routing":{`) {
+		t.Errorf("the stored settings are %s: %v", text, err)
 	}
 }

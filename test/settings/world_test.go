@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -54,8 +55,9 @@ func newCandidate(t *testing.T, pairs string) admission.Candidate {
 type world struct {
 	t       *testing.T
 	stored  state.Record
-	release bool // an earlier release has stored the settings
-	server  int  // counts the starts of PostgreSQL
+	writer  *store.Outbox // of the relay or command that has stored them
+	release bool          // an earlier release has stored the settings
+	server  int           // counts the starts of PostgreSQL
 	running []*process
 	leader  *process
 }
@@ -124,15 +126,43 @@ func (w *world) stop(selected func(*process) bool) {
 	}
 }
 
-// storedBy removes what an earlier release does not store. The leader then stands for one of that release.
+// storedBy converts the stored settings to the form of an earlier release. The leader then stands for one of that release.
 func (w *world) storedBy(release string) {
 	w.release = true
+	describeAsReleased(&w.stored.Leaders, w.writer)
 	w.stored.Current = store.Profile{}
 	w.stored.Earlier = nil
 	if release == "6a666abb" {
 		w.stored.Origin = state.Origin{}
 		w.stored.Changes = state.Changes{}
 	}
+}
+
+// describeAsReleased fills in the fields in which 0.16.0 stores the settings of o.
+func describeAsReleased(l *state.Leaders, o *store.Outbox) {
+	own := o.Choices
+	value := func(name string) string { return cmp.Or(own.Value(name), own.Defaults[name]) }
+	l.Routing = state.Routing{
+		Cluster:      l.Routing.Cluster,
+		Topic:        value("ROUTER_TOPIC"),
+		TopicMap:     value("ROUTER_TOPIC_MAP"),
+		TopicRegex:   value("ROUTER_TOPIC_REGEX"),
+		TopicRename:  value("ROUTER_TOPIC_RENAME"),
+		AggregateID:  value("OUTBOX_COLUMN_AGGREGATE_ID"),
+		PartitionKey: value("OUTBOX_COLUMN_PARTITION_KEY"),
+		KeyConverter: value("ROUTER_KEY_CONVERTER"),
+		Format:       value("ROUTER_FORMAT"),
+		Partitioner:  value("KAFKA_PARTITIONER"),
+		Registry:     own.Variables["ROUTER_SCHEMA_REGISTRY_URL"] != "",
+	}
+
+	omitted := func(name string) bool {
+		return name == "OUTBOX_PUBLISHED" || name == "KAFKA_TOPIC_CONFIG" || name == "ROUTER_SERVICE" || strings.HasPrefix(name, "RELAY_")
+	}
+	l.Origin.Variables = strings.Join(slices.DeleteFunc(slices.Sorted(maps.Keys(own.Variables)), omitted), ",")
+	l.Origin.Service = own.Service
+	l.Origin.ServiceSet = own.Variables["ROUTER_SERVICE"] != ""
+	l.Origin.TopicColumns = o.Columns.Topic + " " + o.Columns.AggregateType + " " + o.Columns.EventType
 }
 
 // read returns the stored settings as a relay reads them.
@@ -145,12 +175,13 @@ func (w *world) read(c *admission.Candidate) state.Record {
 	return last
 }
 
-func (w *world) write(s state.Settings) {
+func (w *world) write(writer *store.Outbox, s state.Settings) {
 	text, err := json.Marshal(s)
 	if err != nil || strings.Contains(string(text), "secret") {
 		w.t.Fatalf("the stored settings are %s: %v", text, err)
 	}
 
+	w.writer = writer
 	w.release = false
 	w.stored = state.Record{Now: w.stored.Now}
 	if err := json.Unmarshal(text, &w.stored.Settings); err != nil {
@@ -161,7 +192,7 @@ func (w *world) write(s state.Settings) {
 func (w *world) accept(c admission.Candidate) {
 	c.Strict = true
 	if last := w.read(&c); len(c.Decide(last)) > 0 {
-		w.write(c.Accepted(last))
+		w.write(c.Outbox, c.Accepted(last))
 	}
 }
 
@@ -206,7 +237,7 @@ func (w *world) admit(p *process) bool {
 	own := admission.StoredSettings(p.Outbox.Choices.Variables["RELAY_DELIVERY"] != "", p.Outbox)
 	s.Delivery = own.Delivery
 	s.AfterPublish = own.AfterPublish
-	w.write(s)
+	w.write(p.Outbox, s)
 	return true
 }
 
