@@ -39,7 +39,7 @@ func (s *Start) Adopt(ctx context.Context, timeline int32) (o Origin, watcher *W
 		return o, nil, err
 	}
 
-	if err := s.adoptPublication(ctx); err != nil {
+	if err := s.publication.adopt(ctx, s.sql, s.info, &s.record, &s.gap); err != nil {
 		return o, nil, err
 	}
 
@@ -51,11 +51,14 @@ func (s *Start) Adopt(ctx context.Context, timeline int32) (o Origin, watcher *W
 		o.Recorded = s.record.Confirmed
 	}
 
-	s.detectCrash(ctx)
+	s.crashes.detect(ctx, s.sql, s.log)
 	s.warnAfterFailover(timeline)
 	s.record.Timeline = timeline
 
-	watcher = &Watcher{lifecycle: s.lifecycle, session: s.session, info: s.info, record: s.record, gap: s.gap}
+	watcher = &Watcher{
+		slots: s.slots, deps: s.deps, publication: s.publication, guard: s.guard, gaps: s.gaps, deletes: s.deletes,
+		lastKnown: s.lastKnown, polled: s.polled, session: s.session, info: s.info, record: s.record, gap: s.gap,
+	}
 	if err := watcher.Record(ctx, s.sql, s.confirmed); err != nil {
 		return o, nil, err
 	}
@@ -66,7 +69,7 @@ func (s *Start) Adopt(ctx context.Context, timeline int32) (o Origin, watcher *W
 	o.Publication = s.record.Publication
 	o.Copying = s.copying
 	o.Replays = s.copying || s.stored.Until > s.confirmed
-	return o, watcher, s.closeGap(ctx)
+	return o, watcher, s.gaps.close(ctx, s.sql, s.info, s.gap, s.confirmed)
 }
 
 // queryConfirmed reads the slot's confirmed LSN and the PID of the connection's backend.
@@ -98,7 +101,7 @@ func (s *Start) queryConfirmed(ctx context.Context, conn *pgconn.PgConn) (confir
 func (s *Start) warnAfterFailover(timeline int32) {
 	last := s.record.Timeline
 	if !s.session.HasState {
-		last = cmp.Or(s.lifecycle.last.record.Timeline, 1)
+		last = cmp.Or(s.lastKnown.stream.record.Timeline, 1)
 	}
 	if last == 0 || last == timeline || s.confirmed <= s.record.Confirmed {
 		return
@@ -113,24 +116,24 @@ func (s *Start) warnAfterFailover(timeline int32) {
 // LastNote returns the last confirmed LSN that a relay without walrelay_state has noted in the WAL, or 0.
 // It decodes the same WAL as the stream, so it can crash the server too.
 func (s *Start) LastNote(ctx context.Context) (pglogrepl.LSN, error) {
-	if err := s.lifecycle.crashError(); err != nil {
+	if err := s.crashes.waitError(); err != nil {
 		return 0, err
 	}
-	lsn, err := s.lifecycle.slots.LastNote(ctx, s.sql)
-	s.lifecycle.StreamEnded(s.confirmed, err)
+	lsn, err := s.slots.LastNote(ctx, s.sql)
+	s.crashes.StreamEnded(s.confirmed, err)
 	return lsn, err
 }
 
 // SameInserts reports whether another publication delivers the same inserts from the slot, up to an LSN.
 func (s *Start) SameInserts(ctx context.Context, publication string, until pglogrepl.LSN) (bool, error) {
-	return s.lifecycle.slots.SameInserts(ctx, s.sql, publication, until)
+	return s.slots.SameInserts(ctx, s.sql, publication, until)
 }
 
 // Complete follows the session's last change of the phase. It returns the transactions that the stream
 // must not publish again, because they were polled. It fails while the stream must wait after crashes of the server.
 func (s *Start) Complete(ctx context.Context, lookup Lookup) (*Overlap, error) {
-	s.lifecycle.setup.prepared = 0 // even if another relay has completed the handover, because a crash can rewind the slot to that LSN
-	if err := s.lifecycle.crashError(); err != nil {
+	s.provisioner.prepared = 0 // even if another relay has completed the handover, because a crash can rewind the slot to that LSN
+	if err := s.crashes.waitError(); err != nil {
 		return nil, err
 	}
 
@@ -138,8 +141,10 @@ func (s *Start) Complete(ctx context.Context, lookup Lookup) (*Overlap, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Overlap{lifecycle: s.lifecycle, info: s.info, lookup: lookup, covered: covered,
-		snapshot: s.stored.Snapshot, delivered: s.record.Confirmed, gap: s.gap}, nil
+	return &Overlap{
+		deps: s.deps, clock: s.clock, polled: s.polled, deletes: s.deletes, gaps: s.gaps, info: s.info, lookup: lookup,
+		covered: covered, snapshot: s.stored.Snapshot, delivered: s.record.Confirmed, gap: s.gap,
+	}, nil
 }
 
 var errSlotMoved = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was moved before streaming started"}
@@ -163,7 +168,7 @@ func (s *Start) StartReplication(ctx context.Context, start func(context.Context
 	if confirmed <= s.confirmed {
 		return nil
 	}
-	if _, err := s.lifecycle.openGap(ctx, s.sql, s.info, state.Gap{Cause: state.CauseSlotMoved, From: s.confirmed, To: confirmed}); err != nil {
+	if _, err := s.gaps.open(ctx, s.sql, s.info, state.Gap{Cause: state.CauseSlotMoved, From: s.confirmed, To: confirmed}); err != nil {
 		return err
 	}
 
@@ -179,7 +184,7 @@ func (s *Start) explainLost(err error) error {
 	return &postgres.ModeError{
 		Cause:  postgres.CauseSlotLost,
 		Reason: fmt.Sprintf("slot %q cannot be read any more", s.outbox.Names.Slot()),
-		Remedy: s.lifecycle.slots.ReplaceAdvice(),
+		Remedy: s.slots.ReplaceAdvice(),
 		Err:    err,
 	}
 }

@@ -3,17 +3,16 @@ package slotlifecycle
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"log/slog"
-	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
+	"walrelay/internal/logonce"
 	"walrelay/internal/size"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
@@ -46,114 +45,77 @@ type ExistingRows interface {
 	Unknown(ctx context.Context, conn *pgx.Conn, info table.Info, hadLeader bool) (publish, skip bool, err error)
 }
 
-// Controller owns the slot and the publication of one outbox. Its methods that change either require the
-// relay to be the leader, unless they take the advisory lock themselves.
+// Controller connects the parts that own the slot and the publication of one outbox, and leads from one phase to the next.
+// Methods that change either require the relay to be the leader, unless they take the advisory lock themselves.
 type Controller struct {
-	outbox       *table.Outbox
+	Guard     *DiskGuard
+	Skipper   *Skipper
+	Gaps      *Gaps
+	Deletes   *Deletes
+	Crashes   *Crashes
+	LastKnown *LastKnown
+
+	provisioner *provisioner
+	publication *publication
+	detector    *gapDetector
+	polled      *Polled
+
 	deps         *delivery.Deps
-	latest       *delivery.LatestAdmission // for what also runs outside sessions
-	tableRemoved func() bool
-	log          *slog.Logger
 	slots        *slot.Manager
 	existingRows ExistingRows
 	mayPoll      bool
-	gaps         *prometheus.CounterVec
-
-	clock      postgres.Clock
-	polled     Polled
-	deletedAt  atomic.Int64  // Unix time when the application last deleted an unpublished row, or 0
-	settledLSN atomic.Uint64 // the stream has settled all rows before it; for the disk guard
-	lastGap    atomic.Pointer[state.Gap]
-	lastStatus atomic.Pointer[slot.Status]
-
-	failedSearches atomic.Int32 // calls of searchSlot that have failed since the stream last advanced
-	awaitsSkip     atomic.Bool  // a search has ended at WAL that the stream can skip, and the slot is still over its limit
-
-	warnedUnlimited atomic.Bool
-	warnedOverLimit atomic.Bool
-	warnedRetention atomic.Bool
-	warnedUnlogged  atomic.Pointer[[]string] // partitions at the last check
-	warnedStateless bool                     // used only by Start
-
-	// State that outlives a session. It needs no lock, because one session runs at a time.
-	setup       slotSetup
-	last        lastStream
-	crashes     crashes
-	undecodable *Undecodable // WAL for the next session to skip
-}
-
-// slotSetup is the progress of creating the slot and the publication, which can span sessions.
-type slotSetup struct {
-	skipExisting bool          // do not publish rows that predate the slot that is about to be created
-	creatingAt   pglogrepl.LSN // if not 0, a slot from this LSN on may be a new one that was not checked for existing rows; only with walrelay_state
-	prepared     pglogrepl.LSN // the slot's confirmed LSN after Prepare, or 0
-	publishedAt  pglogrepl.LSN // an LSN from which the publication is known to include the table
-}
-
-// created forgets what applies only until a slot exists.
-func (s *slotSetup) created() {
-	s.skipExisting = false
-	s.creatingAt = 0
-}
-
-// mayHaveCreated reports whether the slot can be that of an interrupted creation. A restore or failover can bring back an older one.
-func (s *slotSetup) mayHaveCreated(status slot.Status) bool {
-	return status.Slot && s.creatingAt != 0 && (status.ConfirmedFlush >= s.creatingAt || status.ConfirmedFlush == 0) // see slot.Status.Unfinished
-}
-
-// lastStream is what the last session that streamed knew about the slot when it ended.
-type lastStream struct {
-	streamed bool             // the table has not been polled since, so a missing slot is an error
-	settled  pglogrepl.LSN    // all rows before it are settled
-	record   state.SlotRecord // used if walrelay_state is unavailable
+	clock        postgres.Clock
+	logged       logonce.Messages
 }
 
 // New returns a Controller and registers its metrics. It opens no connection.
 func New(o Options) *Controller {
-	ctl := &Controller{
-		outbox: o.Deps.Outbox, deps: o.Deps, latest: o.Latest, log: o.Deps.Log,
-		tableRemoved: o.TableRemoved, existingRows: o.ExistingRows, mayPoll: o.MayPoll, gaps: newGapCounter(o.Registry),
-	}
-	ctl.slots = &slot.Manager{
-		Outbox: ctl.outbox, Names: o.Names, MaxRetainedWAL: o.MaxRetainedWAL, Failover: o.Failover, Log: ctl.log,
-		Shows: ctl.shows, OnClock: func(before, server, after time.Time) { ctl.clock.Observe(ctl.log, before, server, after) },
+	outbox := o.Deps.Outbox
+	log := o.Deps.Log
+	slots := &slot.Manager{Outbox: outbox, Names: o.Names, MaxRetainedWAL: o.MaxRetainedWAL, Failover: o.Failover, Log: log}
+
+	// Each part uses only those above it.
+	lastKnown := &LastKnown{slots: slots}
+	crashes := new(Crashes)
+	polled := &Polled{deps: o.Deps, leadership: o.Leadership}
+	deletes := &Deletes{outbox: outbox, latest: o.Latest, lastKnown: lastKnown}
+	gaps := &Gaps{outbox: outbox, log: log, latest: o.Latest, deletes: deletes, counter: newGapCounter(o.Registry)}
+	skipper := &Skipper{slots: slots, deletes: deletes, gaps: gaps, mayPoll: o.MayPoll}
+	publication := &publication{slots: slots, log: log, latest: o.Latest, gaps: gaps, tableRemoved: o.TableRemoved}
+	detector := &gapDetector{slots: slots, gaps: gaps, publication: publication, deletes: deletes, lastKnown: lastKnown, polled: polled}
+	provisioner := &provisioner{slots: slots, log: log, polled: polled, crashes: crashes}
+	search := &slotSearch{slots: slots, outbox: outbox, log: log, deletes: deletes, crashes: crashes, lastKnown: lastKnown, polled: polled}
+	guard := &DiskGuard{
+		slots: slots, log: log, deps: o.Deps, latest: o.Latest, mayPoll: o.MayPoll,
+		lastKnown: lastKnown, deletes: deletes, search: search, provisioner: provisioner, gaps: gaps, detector: detector,
 	}
 
-	ctl.polled = Polled{deps: o.Deps, leadership: o.Leadership}
-	ctl.lastStatus.Store(new(slot.Status))
+	ctl := &Controller{
+		Guard: guard, Skipper: skipper, Gaps: gaps, Deletes: deletes, Crashes: crashes, LastKnown: lastKnown,
+		provisioner: provisioner, publication: publication, detector: detector, polled: polled,
+		deps: o.Deps, slots: slots, existingRows: o.ExistingRows, mayPoll: o.MayPoll,
+	}
+	slots.Shows = deletes.tableShows
+	slots.OnClock = func(before, server, after time.Time) { ctl.clock.Observe(log, before, server, after) }
 	return ctl
 }
 
 // StreamName identifies the stream that stored progress belongs to.
-func (ctl *Controller) StreamName() string {
-	return ctl.slots.Names.Stream() + state.StreamSuffix(ctl.outbox)
-}
+func (ctl *Controller) StreamName() string { return streamName(ctl.slots) }
 
 // Clock returns PostgreSQL's clock, which every check of the slot reads.
 func (ctl *Controller) Clock() *postgres.Clock { return &ctl.clock }
 
 // Polled returns the record of the polled rows that the slot will replay.
-func (ctl *Controller) Polled() *Polled { return &ctl.polled }
+func (ctl *Controller) Polled() *Polled { return ctl.polled }
 
-// LastStatus returns the slot status that a streaming session read last. over is why the slot retains
-// too much WAL, or empty.
-func (ctl *Controller) LastStatus() (status slot.Status, over string) {
-	status = *ctl.lastStatus.Load()
-	return status, ctl.slots.OverLimit(status)
+// StorePolled implements batch.PolledRows.
+func (ctl *Controller) StorePolled(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
+	return ctl.polled.store(ctx, conn, rows)
 }
 
-// Streamed reports whether this process has streamed since the last call of ForgetStream.
-func (ctl *Controller) Streamed() bool { return ctl.last.streamed }
-
-// ForgetStream makes the next session accept a missing slot, as that of a new process would.
-func (ctl *Controller) ForgetStream() { ctl.last.streamed = false }
-
-func (ctl *Controller) shows() state.Shows {
-	return state.TableShows(ctl.outbox.AfterPublish, ctl.latest.LeavingKeep(), ctl.deletedAt.Load() != 0)
-}
-
-// settles reports whether the table shows which of its rows are published, even if the slot is lost.
-func (ctl *Controller) settles() bool { return ctl.shows() != state.ShowsNothing }
+// PolledRowDeleted implements batch.PolledRows.
+func (ctl *Controller) PolledRowDeleted() { ctl.Deletes.Observe(true) }
 
 // AwaitWriters waits until the write transactions that are running have ended, and fails if that takes long.
 func (ctl *Controller) AwaitWriters(ctx context.Context, conn *pgx.Conn) error {
@@ -165,12 +127,16 @@ func (ctl *Controller) SkipCost() string { return ctl.slots.SkipCost() }
 
 // Inspect describes the table and verifies that the server can stream it.
 func (ctl *Controller) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
-	info, err := tablecheck.Inspect(ctx, conn, ctl.outbox)
+	return inspect(ctx, conn, ctl.deps.Outbox)
+}
+
+func inspect(ctx context.Context, conn *pgx.Conn, outbox *table.Outbox) (table.Info, error) {
+	info, err := tablecheck.Inspect(ctx, conn, outbox)
 	if err != nil {
 		return info, err
 	}
 
-	if err := cmp.Or(ctl.outbox.CheckStreamable(info), ctl.outbox.CheckRowFilters(info)); err != nil {
+	if err := cmp.Or(outbox.CheckStreamable(info), outbox.CheckRowFilters(info)); err != nil {
 		return info, err
 	}
 
@@ -186,9 +152,9 @@ func (ctl *Controller) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info,
 }
 
 // withSlot calls f with a new connection and the current state of the slot.
-func (ctl *Controller) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slot.Status) error) error {
-	return ctl.outbox.WithConn(ctx, func(sql *pgx.Conn, info table.Info) error {
-		status, err := ctl.slots.Status(ctx, sql)
+func withSlot(ctx context.Context, slots *slot.Manager, f func(*pgx.Conn, table.Info, slot.Status) error) error {
+	return slots.Outbox.WithConn(ctx, func(sql *pgx.Conn, info table.Info) error {
+		status, err := slots.Status(ctx, sql)
 		if err != nil {
 			return err
 		}
@@ -196,10 +162,13 @@ func (ctl *Controller) withSlot(ctx context.Context, f func(*pgx.Conn, table.Inf
 	})
 }
 
-// StorePolled implements batch.PolledRows.
-func (ctl *Controller) StorePolled(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
-	return ctl.polled.store(ctx, conn, rows)
+func streamName(slots *slot.Manager) string {
+	return slots.Names.Stream() + state.StreamSuffix(slots.Outbox)
 }
 
-// PolledRowDeleted implements batch.PolledRows.
-func (ctl *Controller) PolledRowDeleted() { ctl.ObserveDeletes(true) }
+func ignoreLocked(err error) error {
+	if errors.Is(err, state.ErrLocked) {
+		return nil
+	}
+	return err
+}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -25,8 +27,14 @@ const (
 	maxCrashWait = time.Hour
 )
 
-// crashes counts the server's crashes that have ended a stream since one has last got further than any before.
-type crashes struct {
+// Crashes limits how often the server decodes WAL that may crash it, for a stream or for the disk guard's search.
+type Crashes struct {
+	crashSeries                 // needs no lock, because only sessions and the handover change it, one at a time
+	failedSearches atomic.Int32 // of this slot, since the stream last advanced
+}
+
+// crashSeries counts the server's crashes that have ended a stream since one has last got further than any before.
+type crashSeries struct {
 	version  int           // of the server
 	furthest pglogrepl.LSN // that a stream has reached
 
@@ -39,16 +47,16 @@ type crashes struct {
 }
 
 // observeSlot forgets the crashes if the next stream would decode other WAL, or would do so with another release.
-func (c *crashes) observeSlot(status slot.Status, info table.Info) {
+func (c *Crashes) observeSlot(status slot.Status, info table.Info) {
 	sameWAL := status.Usable(info) && status.ConfirmedFlush <= c.furthest && c.furthest <= status.Current
 	if !sameWAL || info.Version != c.version {
-		*c = crashes{version: info.Version, furthest: status.ConfirmedFlush}
+		c.crashSeries = crashSeries{version: info.Version, furthest: status.ConfirmedFlush}
 	}
 }
 
 // observeServer counts a crash since the last stream. A promotion counts too, because a cluster manager such as Patroni
 // follows each crash with one. After an ordinary failover the stream gets further, which restarts the count.
-func (c *crashes) observeServer(statsReset string) {
+func (c *Crashes) observeServer(statsReset string) {
 	crashed := c.broken && c.statsReset != "" && statsReset != "" && statsReset != c.statsReset
 	c.broken = false
 	c.statsReset = statsReset
@@ -64,42 +72,30 @@ func (c *crashes) observeServer(statsReset string) {
 }
 
 // StreamEnded records how far a stream has read, and the error that has ended it, if any.
-func (ctl *Controller) StreamEnded(reached pglogrepl.LSN, err error) {
-	c := &ctl.crashes
+func (c *Crashes) StreamEnded(reached pglogrepl.LSN, err error) {
 	if reached > c.furthest {
 		c.furthest = reached
 		c.count = 0
 		c.wait = 0
-		ctl.failedSearches.Store(0)
+		c.failedSearches.Store(0)
 	}
 	c.broken = err != nil && !errors.As(err, new(*delivery.RestartError)) && !errors.As(err, new(*delivery.PublishError))
 }
 
-// detectCrash runs at the start of a session.
-func (s *Start) detectCrash(ctx context.Context) {
+// detect runs at the start of a session.
+func (c *Crashes) detect(ctx context.Context, conn *pgx.Conn, log *slog.Logger) {
 	statsReset := ""
-	rows, err := postgres.QuerySimple(ctx, s.sql.PgConn(), "/* walrelay:stats-reset */ SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver")
+	rows, err := postgres.QuerySimple(ctx, conn.PgConn(), "/* walrelay:stats-reset */ SELECT extract(epoch FROM stats_reset) FROM pg_stat_archiver")
 	if err == nil && len(rows) == 1 {
 		statsReset = rows[0][0]
-	} else if s.lifecycle.crashes.broken {
-		s.log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
+	} else if c.broken {
+		log.Info("cannot check whether PostgreSQL has crashed: streaming anyway", "error", err)
 	}
-	s.lifecycle.crashes.observeServer(statsReset)
+	c.observeServer(statsReset)
 }
 
-// CheckCrashes returns a *postgres.ModeError if the stream must still wait after repeated crashes. It is for a relay that polls.
-func (ctl *Controller) CheckCrashes(ctx context.Context) error {
-	if ctl.crashError() == nil {
-		return nil
-	}
-	return ctl.withSlot(ctx, func(_ *pgx.Conn, info table.Info, status slot.Status) error {
-		ctl.crashes.observeSlot(status, info)
-		return ctl.crashError()
-	})
-}
-
-func (ctl *Controller) crashError() error {
-	c := &ctl.crashes
+// waitError returns a *postgres.ModeError while the stream must wait.
+func (c *Crashes) waitError() error {
 	if !time.Now().Before(c.retryAt) {
 		return nil
 	}

@@ -19,7 +19,7 @@ import (
 
 // crashLoop plays the sessions of a relay against a server that crashes.
 type crashLoop struct {
-	Controller
+	Crashes
 	slot   slot.Status
 	info   table.Info
 	resets int
@@ -34,8 +34,8 @@ func newCrashLoop(version int) *crashLoop {
 }
 
 func (l *crashLoop) start() {
-	l.crashes.observeSlot(l.slot, l.info)
-	l.crashes.observeServer(strconv.Itoa(l.resets))
+	l.observeSlot(l.slot, l.info)
+	l.observeServer(strconv.Itoa(l.resets))
 }
 
 // restart ends a stream at LSN 200 with an error, resets the statistics, and starts a session.
@@ -60,14 +60,14 @@ func TestOnlyCrashesAtTheSameWALAddUp(t *testing.T) {
 		"crash during a pause":        {func(l *crashLoop) { l.resets++; l.start() }, false},
 		"crash after a request":       {func(l *crashLoop) { l.restart(delivery.ErrOperatorRequest) }, false},
 		"crash after Kafka's failure": {func(l *crashLoop) { l.restart(&delivery.PublishError{Err: io.EOF}) }, false},
-		"unreadable statistics":       {func(l *crashLoop) { l.StreamEnded(200, io.EOF); l.crashes.observeServer("") }, false},
+		"unreadable statistics":       {func(l *crashLoop) { l.StreamEnded(200, io.EOF); l.observeServer("") }, false},
 	} {
 		l := newCrashLoop(160009)
 		l.crash()
-		must(t, l.crashError())
+		must(t, l.waitError())
 
 		c.third(l)
-		if err := l.crashError(); (err != nil) != c.waits {
+		if err := l.waitError(); (err != nil) != c.waits {
 			t.Errorf("%s: the error is %v, want a wait: %v", name, err, c.waits)
 		}
 	}
@@ -79,7 +79,7 @@ func TestFailoversAfterWhichTheStreamContinuesDoNotAddUp(t *testing.T) {
 		l.StreamEnded(201+reached, io.EOF)
 		l.resets++
 		l.start()
-		must(t, l.crashError())
+		must(t, l.waitError())
 	}
 }
 
@@ -96,12 +96,12 @@ func TestWaitAfterCrashesDoublesUpToAnHour(t *testing.T) {
 		l := waitingLoop(160009)
 		for _, minutes := range []time.Duration{5, 10, 20, 40, 60, 60} {
 			time.Sleep(minutes*time.Minute - time.Second)
-			if l.start(); l.crashError() == nil {
+			if l.start(); l.waitError() == nil {
 				t.Fatalf("the wait is shorter than %d minutes", minutes)
 			}
 
 			time.Sleep(time.Second)
-			must(t, l.crashError())
+			must(t, l.waitError())
 			l.crash()
 		}
 	})
@@ -117,15 +117,15 @@ func TestWaitAfterCrashesEndsWithItsCause(t *testing.T) {
 	} {
 		l := waitingLoop(160009)
 		change(l)
-		if l.start(); l.crashError() != nil {
-			t.Errorf("%s: %v", name, l.crashError())
+		if l.start(); l.waitError() != nil {
+			t.Errorf("%s: %v", name, l.waitError())
 		}
 	}
 }
 
 func TestAdviceAfterCrashes(t *testing.T) {
 	for version, bug := range map[int]string{160009: "temporary tables", 160010: "memory that it has freed", 160016: ""} {
-		why, ok := errors.AsType[*postgres.ModeError](waitingLoop(version).crashError())
+		why, ok := errors.AsType[*postgres.ModeError](waitingLoop(version).waitError())
 		if !ok || !why.Transient {
 			t.Fatalf("%d: the error is %#v, want one after which the relay retries", version, why)
 		}

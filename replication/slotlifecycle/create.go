@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/postgres"
@@ -15,51 +13,13 @@ import (
 	"walrelay/postgres/table"
 )
 
-const (
-	// countLimit bounds the cost of counting pending rows. Only messages use the exact number.
-	countLimit = 1_000_000
-
-	// senderTimeout is the wal_sender_timeout of a connection that only creates the slot. PostgreSQL
-	// suspends that timeout during the creation.
-	senderTimeout = 15 * time.Second
-
-	reasonUnchecked = "it was just created and may lack rows that are already in the table"
-)
-
-// createSlot is the only function that creates the slot. The publication must exist, because a slot
-// cannot decode WAL that predates its publication. If check is set, repl must be in a new transaction,
-// and check runs in the slot's initial snapshot.
-func (ctl *Controller) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, check func(context.Context) error) error {
-	snapshot := "NOEXPORT_SNAPSHOT"
-	option := "nothing"
-	if check != nil {
-		snapshot = "USE_SNAPSHOT"
-		option = "use"
-	}
-
-	if err := ctl.slots.Create(ctx, sql, repl, info, snapshot, option); err != nil {
-		return err
-	}
-
-	if check != nil {
-		if err := check(ctx); err != nil {
-			return err
-		}
-	}
-
-	ctl.log.Info("slot created", "slot", ctl.outbox.Names.Slot())
-	return nil
-}
-
-// connectReplication opens a connection for createSlot, outside a streaming session.
-func (ctl *Controller) connectReplication(ctx context.Context) (*pgconn.PgConn, error) {
-	return postgres.ConnectReplication(ctx, ctl.outbox.Database, senderTimeout, ctl.log)
-}
+// countLimit bounds the cost of counting pending rows. Only messages use the exact number.
+const countLimit = 1_000_000
 
 // createAndStream creates the slot, and the publication if it is missing. It fails if the table has
 // pending rows, unless they are to be skipped.
 func (s *Start) createAndStream(ctx context.Context, status slot.Status) error {
-	if err := s.lifecycle.preparePublication(ctx, s.sql, s.info, status, &s.record); err != nil {
+	if err := s.publication.prepare(ctx, s.sql, s.info, status, &s.record); err != nil {
 		return err
 	}
 	if err := s.outbox.RaiseFloor(ctx, s.sql, s.info, func(ctx context.Context) error { return postgres.Ping(ctx, s.repl) }); err != nil {
@@ -75,12 +35,12 @@ func (s *Start) createAndStream(ctx context.Context, status slot.Status) error {
 		return fmt.Errorf("create slot: %w", err)
 	}
 
-	s.lifecycle.setup.creatingAt = 0
+	s.provisioner.creatingAt = 0
 	if s.needsCompleteSlot() && s.session.HasState {
-		s.lifecycle.setup.creatingAt = status.Current
+		s.provisioner.creatingAt = status.Current
 	}
 
-	if err := s.lifecycle.createSlot(ctx, s.sql, s.repl, s.info, s.checkNewSlot); err != nil {
+	if err := s.provisioner.create(ctx, s.sql, s.repl, s.info, s.checkNewSlot); err != nil {
 		return err
 	}
 	if !s.session.HasState {
@@ -102,22 +62,10 @@ func (s *Start) checkNewSlot(ctx context.Context) error {
 		err = fmt.Errorf("create slot: %w", cerr)
 	}
 	if err != nil && s.needsCompleteSlot() {
-		return errors.Join(err, s.dropNewSlot(ctx))
+		return errors.Join(err, s.provisioner.dropUnchecked(ctx, s.repl))
 	}
 
-	s.lifecycle.setup.created()
-	return err
-}
-
-// dropNewSlot drops a slot that the next leader would assume to have every pending row.
-//
-// It uses only the connection that holds the advisory lock. If that is lost, a successor may already stream from the slot,
-// which therefore stays, as after a kill. The next session of this process drops it if walrelay_state shows no successor.
-func (s *Start) dropNewSlot(ctx context.Context) error {
-	err := s.lifecycle.slots.UndoCreate(ctx, s.repl, reasonUnchecked)
-	if err == nil {
-		s.lifecycle.forgetSlot()
-	}
+	s.provisioner.created()
 	return err
 }
 
@@ -127,7 +75,7 @@ func (s *Start) checkNoPending(ctx context.Context, conn *pgconn.PgConn) error {
 	if err != nil {
 		return err
 	}
-	if rows == 0 || s.lifecycle.setup.skipExisting {
+	if rows == 0 || s.provisioner.skipExisting {
 		return nil
 	}
 	return s.pendingRowsError(rows)
@@ -158,7 +106,7 @@ func (s *Start) countPending(ctx context.Context, conn *pgconn.PgConn) (int, err
 
 // pendingRowsError returns the error for n pending rows that a new slot would not stream.
 func (s *Start) pendingRowsError(n int) error {
-	if s.session.HasState && (s.lifecycle.settles() || s.info.HasPublishedAt) {
+	if s.session.HasState && (s.deletes.showsPublished() || s.info.HasPublishedAt) {
 		return ErrNeedsPolling
 	}
 
@@ -171,7 +119,7 @@ func (s *Start) pendingRowsError(n int) error {
 	remedy := settle + "then start walrelay again"
 	switch migrate := "run " + s.outbox.Command("migrate up"); {
 	case !s.session.HasState && !s.session.LacksState(): // the relay would not use the tables of a migration
-	case s.lifecycle.settles():
+	case s.deletes.showsPublished():
 		remedy = migrate + ", which lets a relay publish them first unless it has RELAY_EXISTING_ROWS=skip; or " + remedy
 	default: // the next relay takes this for a first start, at which it skips existing rows by default
 		remedy = settle + "then " + migrate + " and start walrelay again with RELAY_EXISTING_ROWS=publish, which publishes the rest"
@@ -183,19 +131,4 @@ func (s *Start) pendingRowsError(n int) error {
 			s.outbox.Names.Slot(), s.outbox.Table, table.FormatPending(n, n >= countLimit)),
 		Remedy: remedy,
 	}
-}
-
-// recreate replaces a dropped or invalidated slot. The caller must have stored an open WAL gap in
-// walrelay_state, so that no session assumes that the new slot has all pending rows.
-func (ctl *Controller) recreate(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, info table.Info, status slot.Status) error {
-	ctl.log.Warn("the slot is gone or invalidated, and the table cannot replace the WAL: creating a new slot at once", "slot", ctl.outbox.Names.Slot())
-	if err := ctl.dropLost(ctx, sql); err != nil {
-		return err
-	}
-	if err := ctl.slots.EnsurePublication(ctx, sql, status, info); err != nil {
-		return err
-	}
-
-	ctl.polled.start(status.Current)
-	return ctl.createSlot(ctx, sql, repl, info, nil)
 }

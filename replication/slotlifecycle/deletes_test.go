@@ -23,17 +23,17 @@ func (r *rig) recordSlot(t *testing.T, deletedAt int64) {
 	r.server.CreateSlot(slotName)
 	created, _ := r.server.Slot(slotName)
 	record := state.SlotRecord{Slot: slotName, Confirmed: created.ConfirmedFlushLSN, DeletedAt: deletedAt}
-	_, err := state.SlotOf(r.outbox).Write(t.Context(), r.sql, r.info, record)
+	_, err := state.SlotOf(r.deps.Outbox).Write(t.Context(), r.sql, r.info, record)
 	must(t, err)
 }
 
 // A new leader can reach the disk guard before any session has read the slot's record, for example while it is paused.
 func TestDiskGuardRecallsTheDeletesThatAnotherRelayHasSeen(t *testing.T) {
 	for name, guard := range map[string]func(*Controller, context.Context) error{
-		"fallback":         (*Controller).Abandon,
+		"fallback":         func(ctl *Controller, ctx context.Context) error { return ctl.Guard.Abandon(ctx) },
 		"handover":         (*Controller).Prepare,
-		"without the lock": (*Controller).guardIfNoLeader,
-		"periodic":         func(ctl *Controller, ctx context.Context) error { _, err := ctl.guard(ctx); return err },
+		"without the lock": func(ctl *Controller, ctx context.Context) error { return ctl.Guard.enforceIfNoLeader(ctx) },
+		"periodic":         func(ctl *Controller, ctx context.Context) error { _, err := ctl.Guard.enforce(ctx); return err },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -55,10 +55,10 @@ func TestDeletesThatAPollHasSeenAreStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "")
 		r.recordSlot(t, 0)
-		r.ObserveDeletes(true)
-		_, err := r.guard(t.Context())
+		r.Deletes.Observe(true)
+		_, err := r.Guard.enforce(t.Context())
 		must(t, err)
-		if record, _, err := state.SlotOf(r.outbox).Read(t.Context(), r.sql); err != nil || record.DeletedAt != time.Now().Unix() {
+		if record, _, err := state.SlotOf(r.deps.Outbox).Read(t.Context(), r.sql); err != nil || record.DeletedAt != time.Now().Unix() {
 			t.Errorf("the record is %+v (%v), want the time of the delete", record, err)
 		}
 	})
@@ -76,9 +76,8 @@ func TestUndecodableWALIsSkippedOnlyIfTheTableHasItsEvents(t *testing.T) {
 			must(t, err)
 			started, _, err := postgres.StartTimeAndLSN(ctx, r.sql)
 			must(t, err)
-			r.Skip(&Undecodable{Gap: state.Gap{Cause: state.CauseEncoding, To: w.Current}, ServerStarted: started, Err: io.EOF})
-			x := &Start{lifecycle: r.Controller, outbox: r.outbox, session: withState, log: r.log, sql: r.sql, info: r.info}
-			must(t, x.skipUndecodable(ctx, w))
+			r.Skipper.Skip(&Undecodable{Gap: state.Gap{Cause: state.CauseEncoding, To: w.Current}, ServerStarted: started, Err: io.EOF})
+			must(t, r.Skipper.advance(ctx, r.sql, r.info, w, new(state.Gap)))
 			if after, _ := r.server.Slot(slotName); after.ConfirmedFlushLSN > w.ConfirmedFlush != (deletedAt == 0) {
 				t.Errorf("with DeletedAt=%d, the slot went from %v to %v", deletedAt, w.ConfirmedFlush, after.ConfirmedFlushLSN)
 			}
@@ -89,14 +88,14 @@ func TestUndecodableWALIsSkippedOnlyIfTheTableHasItsEvents(t *testing.T) {
 func TestDeletesDoNotExpireWhileTheSlotIsOverItsLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "")
-		r.deletedAt.Store(time.Now().Add(-deletesMemory - time.Hour).Unix())
-		r.lastStatus.Store(&slot.Status{Slot: true, Restart: 1, Current: 4 << 20})
-		if r.ObserveDeletes(false); !r.WALOnly() {
+		r.Deletes.seenAt.Store(time.Now().Add(-deletesMemory - time.Hour).Unix())
+		r.LastKnown.status.Store(&slot.Status{Slot: true, Restart: 1, Current: 4 << 20})
+		if r.Deletes.Observe(false); !r.Deletes.WALOnly() {
 			t.Error("the deletes expired although the backlog may contain more")
 		}
 
-		r.lastStatus.Store(&slot.Status{Slot: true, Restart: 1, Current: 2})
-		if r.ObserveDeletes(false); r.WALOnly() {
+		r.LastKnown.status.Store(&slot.Status{Slot: true, Restart: 1, Current: 2})
+		if r.Deletes.Observe(false); r.Deletes.WALOnly() {
 			t.Error("the deletes did not expire after the relay had caught up")
 		}
 	})
@@ -105,8 +104,8 @@ func TestDeletesDoNotExpireWhileTheSlotIsOverItsLimit(t *testing.T) {
 func TestRecentDeletesDoNotExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "")
-		r.deletedAt.Store(time.Now().Add(-deletesMemory + time.Hour).Unix())
-		if r.ObserveDeletes(false); !r.WALOnly() {
+		r.Deletes.seenAt.Store(time.Now().Add(-deletesMemory + time.Hour).Unix())
+		if r.Deletes.Observe(false); !r.Deletes.WALOnly() {
 			t.Error("the deletes expired early")
 		}
 	})
@@ -123,7 +122,7 @@ func TestDiskGuardKeepsTheSlotIfItsRecordIsUnreadable(t *testing.T) {
 		r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("slot-read"), Run: func(*pgfake.Call) ([][]any, error) {
 			return nil, &pgfake.Error{Code: "55P03", Message: "canceling statement due to lock timeout"}
 		}})
-		if drop, err := r.confirmDrop(t.Context(), r.sql, r.info, w); drop || err == nil {
+		if drop, err := r.Guard.confirmDrop(t.Context(), r.sql, r.info, w); drop || err == nil {
 			t.Errorf("confirmDrop = %v, %v; want false and an error", drop, err)
 		}
 	})
@@ -135,11 +134,11 @@ func TestRelayWaitsForTheSlotIfRowsAreDeleted(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRig(t, "")
 			r.recordSlot(t, map[bool]int64{true: time.Now().Unix()}[deleted])
-			if why, err := r.MustWait(t.Context()); err != nil || (why != "") != deleted {
+			if why, err := r.Guard.MustWait(t.Context()); err != nil || (why != "") != deleted {
 				t.Errorf("with deletes=%v, MustWait = %q, %v", deleted, why, err)
 			}
 			r.server.Crash()
-			if why, err := r.MustWait(t.Context()); err == nil || (why != "") != deleted {
+			if why, err := r.Guard.MustWait(t.Context()); err == nil || (why != "") != deleted {
 				t.Errorf("with deletes=%v and no server, MustWait = %q, %v", deleted, why, err)
 			}
 		})
@@ -155,9 +154,9 @@ func TestGapIsUnrecoveredIfAnotherRelayHasSeenDeletes(t *testing.T) {
 			r.server.DropSlot(slotName)
 			w, err := r.slots.Status(ctx, r.sql)
 			must(t, err)
-			_, _, err = r.detectGap(ctx, r.sql, r.info, w, state.Streaming)
+			_, _, err = r.detector.detect(ctx, r.sql, r.info, w, state.Streaming)
 			must(t, err)
-			if _, gap, err := state.SlotOf(r.outbox).Read(ctx, r.sql); err != nil || !gap.Open || gap.Unrecovered() != deleted {
+			if _, gap, err := state.SlotOf(r.deps.Outbox).Read(ctx, r.sql); err != nil || !gap.Open || gap.Unrecovered() != deleted {
 				t.Errorf("with deletes=%v, the stored gap is %+v (%v)", deleted, gap, err)
 			}
 		})
@@ -168,10 +167,10 @@ func TestGapIsUnrecoveredIfAnotherRelayHasSeenDeletes(t *testing.T) {
 func TestGuardRecreatesTheSlotPromptlyIfRowsAreDeleted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "")
-		r.mayPoll = false
+		r.Guard.mayPoll = false
 		r.recordSlot(t, 0)
-		r.ObserveDeletes(true)
-		guard := r.GuardBetweenSessions()
+		r.Deletes.Observe(true)
+		guard := r.Guard.BetweenSessions()
 		guard.Until(t.Context(), func() bool { return true }) // the first check finds the slot intact
 		r.server.DropSlot(slotName)
 		ctx, done := context.WithTimeout(t.Context(), 2*time.Second)
@@ -193,7 +192,7 @@ func TestDiskGuardSearchesTheSlotForDeletedRows(t *testing.T) {
 		"ignored and deleted": {row: pgfake.Row{Deleted: true, PublishedAt: time.Now()}},
 		"published and deleted": {row: pgfake.Row{Deleted: true}, setup: func(r *rig) {
 			end, _ := r.server.LSN()
-			r.settledLSN.Store(uint64(end))
+			r.LastKnown.settledLSN.Store(uint64(end))
 		}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -208,8 +207,8 @@ func TestDiskGuardSearchesTheSlotForDeletedRows(t *testing.T) {
 			r.server.Noise(2 << 20)
 			r.server.Flush()
 
-			must(t, r.Abandon(t.Context()))
-			record, _, err := state.SlotOf(r.outbox).Read(t.Context(), r.sql)
+			must(t, r.Guard.Abandon(t.Context()))
+			record, _, err := state.SlotOf(r.deps.Outbox).Read(t.Context(), r.sql)
 			must(t, err)
 			if _, kept := r.server.Slot(slotName); kept != c.keeps || (record.DeletedAt != 0) != c.keeps {
 				t.Errorf("%s: the slot is kept: %v, and its record is %+v", name, kept, record)
@@ -235,10 +234,10 @@ func (r *rig) failSearches(t *testing.T, code string) *atomic.Int32 {
 
 func (r *rig) expectKeptSlot(t *testing.T, walOnly bool) {
 	t.Helper()
-	record, _, err := state.SlotOf(r.outbox).Read(t.Context(), r.sql)
+	record, _, err := state.SlotOf(r.deps.Outbox).Read(t.Context(), r.sql)
 	must(t, err)
-	if _, kept := r.server.Slot(slotName); !kept || r.WALOnly() != walOnly || (record.DeletedAt != 0) != walOnly {
-		t.Fatalf("the slot is kept: %v, WALOnly is %v, and the record is %+v", kept, r.WALOnly(), record)
+	if _, kept := r.server.Slot(slotName); !kept || r.Deletes.WALOnly() != walOnly || (record.DeletedAt != 0) != walOnly {
+		t.Fatalf("the slot is kept: %v, WALOnly is %v, and the record is %+v", kept, r.Deletes.WALOnly(), record)
 	}
 }
 
@@ -247,14 +246,14 @@ func TestDiskGuardGivesUpAFailingSearch(t *testing.T) {
 		r := newRig(t, "")
 		searches := r.failSearches(t, pgerrcode.OutOfMemory)
 		for range 2 {
-			if err := r.Abandon(t.Context()); !errors.Is(err, ErrSearchFailed) {
+			if err := r.Guard.Abandon(t.Context()); !errors.Is(err, ErrSearchFailed) {
 				t.Fatalf("a failed search returns %v", err)
 			}
 			r.expectKeptSlot(t, false)
 		}
 
 		for range 2 {
-			must(t, r.Abandon(t.Context()))
+			must(t, r.Guard.Abandon(t.Context()))
 			r.expectKeptSlot(t, true)
 		}
 		if n := searches.Load(); n != 3 {
@@ -268,7 +267,7 @@ func TestBusySlotDoesNotUseUpTheSearches(t *testing.T) {
 		r := newRig(t, "")
 		r.failSearches(t, pgerrcode.LockNotAvailable)
 		for range searchAttempts + 1 {
-			if err := r.Abandon(t.Context()); err == nil || errors.Is(err, ErrSearchFailed) {
+			if err := r.Guard.Abandon(t.Context()); err == nil || errors.Is(err, ErrSearchFailed) {
 				t.Fatalf("a search that has to wait returns %v", err)
 			}
 		}
@@ -281,9 +280,9 @@ func TestDiskGuardKeepsThePauseAfterCrashes(t *testing.T) {
 		r := newRig(t, "")
 		searches := r.failSearches(t, pgerrcode.OutOfMemory)
 		end, _ := r.server.LSN()
-		r.crashes = crashes{version: r.info.Version, furthest: end, count: crashLimit, retryAt: time.Now().Add(minCrashWait)}
+		r.Crashes.crashSeries = crashSeries{version: r.info.Version, furthest: end, count: crashLimit, retryAt: time.Now().Add(minCrashWait)}
 
-		_, err := r.guard(t.Context())
+		_, err := r.Guard.enforce(t.Context())
 		must(t, err)
 		r.expectKeptSlot(t, true)
 		if err := r.CheckCrashes(t.Context()); err == nil || searches.Load() != 0 {

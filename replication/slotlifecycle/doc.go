@@ -2,9 +2,17 @@
 // reports the WAL that the slot fails to deliver, and hands the table over between polling and
 // streaming. Package replication only reads from the slot that it is given. Users may not rely on this package.
 //
-// A [Controller] lasts for the process. A streaming session gets a [Start] from it, which carries out
-// the result of [Plan], and keeps a [Watcher] and an [Overlap] while it streams. While no session
-// streams, a [Guard] checks the slot.
+// A streaming session gets a [Start] from the [Controller], which carries out the result of [Plan], and
+// keeps a [Watcher] and an [Overlap] while it streams. These use the parts that last for the process:
+//
+//   - provisioner creates and drops the slot.
+//   - publication creates and checks the publication. A new check of it goes in publication.check.
+//   - [DiskGuard] limits the retained WAL, and replaces a lost slot. Before it drops one, slotSearch looks
+//     for the only copy of an event. A [GuardLoop] runs it while no session streams.
+//   - [Gaps] reports and stores the WAL that the stream misses, and gapDetector finds it before a session.
+//   - [Skipper] advances the slot past undecodable WAL.
+//   - [Deletes], [Crashes], [Polled] and [LastKnown] remember the application's deletes, the server's
+//     crashes, the polled rows and the slot's last status.
 //
 // # The handover
 //

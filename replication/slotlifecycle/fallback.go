@@ -2,82 +2,17 @@ package slotlifecycle
 
 import (
 	"context"
-	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/timing"
-	"walrelay/postgres/leader"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
 // This file holds the change from streaming to polling.
-
-const (
-	lockTimeout = 10 * time.Second // for the previous session to release the advisory lock
-	lockPoll    = 100 * time.Millisecond
-)
-
-// MustWait returns why the relay should retry streaming instead of polling, or "". It waits only for
-// an intact slot. Polling would publish newer events before those whose rows were deleted, and would not
-// wait for standbys. With an error, the reason is the one that was known before.
-func (ctl *Controller) MustWait(ctx context.Context) (why string, err error) {
-	err = ctl.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
-		if !status.Usable(info) || !status.Publishes() || len(status.MissingColumns) > 0 {
-			return nil
-		}
-
-		if err := ctl.slots.Owner().Verify(ctx, sql, ctl.outbox.Names.Slot()); err != nil {
-			return ignoreForeign(err)
-		}
-
-		// If walrelay_state is unreadable, rely on the deletes that this process has seen. Polling
-		// by mistake does not drop the slot, so its events can still be streamed later.
-		_ = ctl.recallDeletes(ctx, sql)
-		why = ctl.guardInputs(status).whyNotPoll()
-		return nil
-	})
-	if err != nil {
-		why = ctl.guardInputs(*ctl.lastStatus.Load()).whyNotPoll()
-	}
-	return why, err
-}
-
-// Abandon switches the table to polling, drops the slot and reports the gap, if the disk guard still demands
-// that. It does not wait for Kafka, because the server's disk is at risk. It does nothing if another relay
-// has become leader.
-func (ctl *Controller) Abandon(ctx context.Context) error {
-	return ctl.withSlot(ctx, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
-		for deadline := time.Now().Add(lockTimeout); ; {
-			won, err := leader.New(sql.PgConn(), info.TableOID, ctl.outbox.Shard).TryAcquire(ctx)
-			if won {
-				break
-			}
-			if err != nil {
-				return err
-			}
-			if time.Now().After(deadline) {
-				return nil
-			}
-
-			if err := timing.Sleep(ctx, lockPoll); err != nil {
-				return err
-			}
-		}
-
-		if drop, err := ctl.confirmDrop(ctx, sql, info, status); !drop {
-			return err
-		}
-		if err := state.PhaseOf(ctl.outbox).Write(ctx, sql.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
-			return err
-		}
-		return ctl.discard(ctx, sql, info, status)
-	})
-}
 
 // CanResume reports whether a stream can continue without polling first: the slot is usable, and no
 // open gap awaits recovery from the table.
@@ -87,10 +22,10 @@ func (ctl *Controller) CanResume(ctx context.Context, sql *pgx.Conn) (bool, erro
 	if err != nil {
 		return usable, err
 	}
-	if !usable || !ctl.settles() {
+	if !usable || !ctl.Deletes.showsPublished() {
 		return usable, nil
 	}
-	_, gap, err := state.SlotOf(ctl.outbox).Read(ctx, sql)
+	_, gap, err := state.SlotOf(ctl.deps.Outbox).Read(ctx, sql)
 	return !gap.Open, err
 }
 
@@ -103,9 +38,9 @@ func (ctl *Controller) BeginPolling(ctx context.Context, conn *pgx.Conn, info ta
 		return err
 	}
 
-	ctl.observePublication(status)
+	ctl.Skipper.observePublication(status)
 	ctl.polled.setGeneration(info)
-	if _, _, err := ctl.detectGap(ctx, conn, info, status, phase); err != nil {
+	if _, _, err := ctl.detector.detect(ctx, conn, info, status, phase); err != nil {
 		return err
 	}
 
@@ -138,13 +73,13 @@ func (ctl *Controller) BeginPolling(ctx context.Context, conn *pgx.Conn, info ta
 // firstUnpublished returns an LSN after every commit that a stream or an earlier handover has
 // published. Without stored progress, that is the end of the WAL.
 func (ctl *Controller) firstUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (pglogrepl.LSN, error) {
-	progress, err := state.ProgressOf(ctl.outbox).Read(ctx, sql, info, ctl.StreamName())
+	progress, err := state.ProgressOf(ctl.deps.Outbox).Read(ctx, sql, info, ctl.StreamName())
 	if err != nil {
 		return status.Current, err
 	}
 	if !progress.Process.RecordsSlot() {
 		return status.Current, nil
 	}
-	stored, err := state.PhaseOf(ctl.outbox).Read(ctx, sql, info)
+	stored, err := state.PhaseOf(ctl.deps.Outbox).Read(ctx, sql, info)
 	return min(status.Current, max(status.ConfirmedFlush, stored.Until, max(progress.Settled.LSN, progress.Published.LSN)+1)), err
 }

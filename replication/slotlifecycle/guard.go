@@ -1,27 +1,22 @@
 package slotlifecycle
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"time"
+	"log/slog"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/delivery"
+	"walrelay/internal/logonce"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
-	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
 
 // The slot outlives a fallback to polling, because it may hold events whose rows were deleted. A
 // readable slot is dropped only if it retains too much WAL because the relay is lagging, and only if
 // polling can replace it. That check is called the disk guard.
-
-// walsenderGrace is the time for our own walsender to notice that its client has gone.
-const walsenderGrace = 5 * time.Second
 
 // guardInputs is everything that the guard's decision depends on.
 type guardInputs struct {
@@ -31,10 +26,10 @@ type guardInputs struct {
 	overLimit bool // it retains too much WAL
 	caughtUp  bool // most of that WAL is confirmed, and is retained for an open transaction
 	mayPoll   bool
-	walOnly   bool // see Controller.WALOnly
+	walOnly   bool // see Deletes.WALOnly
 	standbys  bool // the stream waits for standbys, and the publication allows streaming
 
-	awaitsSkip bool // see Controller.awaitsSkip
+	awaitsSkip bool // see slotSearch.awaitsSkip
 }
 
 // whyNotPoll returns why polling cannot replace an intact slot, or "".
@@ -89,53 +84,75 @@ func decideGuard(f guardInputs) guardDecision {
 	return v
 }
 
-// guardInputs describes a slot. Its own position can understate the progress: an idle relay confirms only
+// DiskGuard carries out decideGuard: it warns of retained WAL, and drops and recreates the slot (guarddrop.go).
+// A session runs it through CheckIdle and its Watcher, and a GuardLoop does at other times.
+type DiskGuard struct {
+	slots   *slot.Manager
+	log     *slog.Logger
+	deps    *delivery.Deps
+	latest  *delivery.LatestAdmission
+	mayPoll bool
+
+	lastKnown   *LastKnown
+	deletes     *Deletes
+	search      *slotSearch
+	provisioner *provisioner
+	gaps        *Gaps
+	detector    *gapDetector
+
+	logged logonce.Messages
+}
+
+// Keys in DiskGuard.logged of the warnings that are logged once each time the limit is crossed.
+const (
+	lagWarning    = "lag"
+	writerWarning = "writer"
+)
+
+// inputs describes a slot. Its own position can understate the progress: an idle relay confirms only
 // every few seconds, and a restart of PostgreSQL can rewind it to the start of a long transaction.
-func (ctl *Controller) guardInputs(status slot.Status) guardInputs {
-	if settled := pglogrepl.LSN(ctl.settledLSN.Load()); settled <= status.Current {
+func (g *DiskGuard) inputs(status slot.Status) guardInputs {
+	if settled := pglogrepl.LSN(g.lastKnown.settledLSN.Load()); settled <= status.Current {
 		status.ConfirmedFlush = max(status.ConfirmedFlush, settled)
 	}
 
 	return guardInputs{
-		exists: status.Slot, lost: status.Lost(), twoPhase: status.TwoPhase, overLimit: ctl.slots.OverLimit(status) != "", caughtUp: ctl.slots.CaughtUp(status),
-		mayPoll: ctl.mayPoll && ctl.settles(), walOnly: ctl.WALOnly(), standbys: status.AwaitsStandbys && status.Publishes() && len(status.MissingColumns) == 0,
-		awaitsSkip: ctl.awaitsSkip.Load(),
+		exists: status.Slot, lost: status.Lost(), twoPhase: status.TwoPhase, overLimit: g.slots.OverLimit(status) != "", caughtUp: g.slots.CaughtUp(status),
+		mayPoll: g.mayPoll && g.deletes.showsPublished(), walOnly: g.deletes.WALOnly(), awaitsSkip: g.search.awaitsSkip.Load(),
+		standbys: status.AwaitsStandbys && status.Publishes() && len(status.MissingColumns) == 0,
 	}
 }
 
-func (ctl *Controller) decide(status slot.Status) guardDecision {
-	return decideGuard(ctl.guardInputs(status))
-}
+func (g *DiskGuard) decide(status slot.Status) guardDecision { return decideGuard(g.inputs(status)) }
 
 // checkLimit is the disk guard of a session. It returns an error with postgres.CauseRetainedWAL if the
 // slot must be dropped. If the relay cannot poll instead, it warns once each time the limit is crossed.
-func (ctl *Controller) checkLimit(status slot.Status) error {
+func (g *DiskGuard) checkLimit(status slot.Status) error {
 	const remedy = "check whether the relay is paused, Kafka is unavailable or the table is locked"
-	switch ctl.decide(status).retention {
+	switch g.decide(status).retention {
 	case withinLimit:
-		ctl.warnedOverLimit.Store(false)
-		ctl.warnedRetention.Store(false)
-		ctl.awaitsSkip.Store(false)
+		g.logged.Forget(lagWarning)
+		g.logged.Forget(writerWarning)
+		g.search.awaitsSkip.Store(false)
 	case fallBack:
-		return &postgres.ModeError{Cause: postgres.CauseRetainedWAL, Reason: ctl.slots.OverLimit(status), Remedy: remedy}
+		return &postgres.ModeError{Cause: postgres.CauseRetainedWAL, Reason: g.slots.OverLimit(status), Remedy: remedy}
 	case warnOfLag:
-		warned := ctl.warnedOverLimit.Swap(true)
-		if !warned {
-			ctl.log.Warn("the database's disk is at risk: "+ctl.slots.OverLimit(status), "wal_status", status.WALStatus, "remedy", remedy+"; "+ctl.whyKept(status))
+		if g.logged.First(lagWarning) {
+			g.log.Warn("the database's disk is at risk: "+g.slots.OverLimit(status), "wal_status", status.WALStatus, "remedy", remedy+"; "+g.whyKept(status))
 		}
 	}
 	return nil
 }
 
 // whyKept explains why the guard does not drop a lagging slot.
-func (ctl *Controller) whyKept(status slot.Status) string {
-	if !ctl.settles() {
+func (g *DiskGuard) whyKept(status slot.Status) string {
+	if !g.deletes.showsPublished() {
 		return "the relay keeps the slot, because with RELAY_AFTER_PUBLISH=keep the table cannot replace it"
 	}
 
-	switch in := ctl.guardInputs(status); {
+	switch in := g.inputs(status); {
 	case in.walOnly, in.awaitsSkip:
-		return "the relay keeps the slot, because " + in.whyNotPoll() + "; " + ctl.dropAdvice()
+		return "the relay keeps the slot, because " + in.whyNotPoll() + "; " + dropAdvice(g.slots)
 	case in.standbys:
 		return "the relay keeps the slot, because " + in.whyNotPoll()
 	}
@@ -143,119 +160,69 @@ func (ctl *Controller) whyKept(status slot.Status) string {
 }
 
 // dropAdvice is the last resort for a slot that the guard keeps.
-func (ctl *Controller) dropAdvice() string {
-	return "if the disk would fill up before the stream catches up, stop the relays and run " + ctl.outbox.Command("slot drop") + " (" + ctl.SkipCost() + ")"
+func dropAdvice(slots *slot.Manager) string {
+	return "if the disk would fill up before the stream catches up, stop the relays and run " + slots.Outbox.Command("slot drop") + " (" + slots.SkipCost() + ")"
 }
 
 var errSlotLost = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was dropped or invalidated before streaming started"}
 
 // CheckIdle is the disk guard of a session that does not stream yet, and may wait for Kafka or an
 // operator. It returns an error if the session must end, so that the slot can be recreated or dropped.
-func (ctl *Controller) CheckIdle(ctx context.Context) (failure error) {
-	_ = ctl.withSlot(ctx, func(_ *pgx.Conn, _ table.Info, status slot.Status) error { // after an error, the next call checks again
-		ctl.lastStatus.Store(&status)
+func (g *DiskGuard) CheckIdle(ctx context.Context) (failure error) {
+	_ = withSlot(ctx, g.slots, func(_ *pgx.Conn, _ table.Info, status slot.Status) error { // after an error, the next call checks again
+		g.lastKnown.status.Store(&status)
 		failure = errSlotLost
-		if !ctl.decide(status).recreate {
-			failure = ctl.checkLimit(status)
+		if !g.decide(status).recreate {
+			failure = g.checkLimit(status)
 		}
 		return nil
 	})
 	return failure
 }
 
-// discardIfReplaceable drops the slot if polling can replace it. It returns the new state of the slot.
-func (ctl *Controller) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (slot.Status, error) {
-	if drop, err := ctl.confirmDrop(ctx, sql, info, status); !drop {
-		return status, err
-	}
-	if err := ctl.discard(ctx, sql, info, status); err != nil {
-		return status, err
-	}
-	return ctl.slots.Status(ctx, sql)
-}
+// checkStream is the disk guard of a stream that has settled all rows before an LSN. If the stream has
+// caught up, it reports the transaction that retains the WAL, once each time the limit is crossed.
+func (g *DiskGuard) checkStream(ctx context.Context, conn *pgx.Conn, status slot.Status, settled pglogrepl.LSN) error {
+	g.lastKnown.settledLSN.Store(uint64(min(status.Current, settled))) // the stream may have advanced since status was read
 
-// confirmDrop reports whether the slot is to be dropped, in view of the deletes that other relays have seen, and those in the slot.
-func (ctl *Controller) confirmDrop(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (bool, error) {
-	if drop := ctl.decide(status).drop; !drop || status.Lost() {
-		return drop, nil
-	}
-	if err := ctl.recallDeletes(ctx, sql); err != nil {
-		return false, err
-	}
-	if drop := ctl.decide(status).drop; !drop || !status.Usable(info) {
-		return drop, nil
+	if g.decide(status).retention == warnOfWriter && g.logged.First(writerWarning) {
+		cause, remedy := slot.ExplainRetention(ctx, conn)
+		g.log.Warn("the database's disk is at risk: "+g.slots.OverLimit(status), "wal_status", status.WALStatus, "reason", cause, "remedy", remedy)
 	}
 
-	if err := ctl.slots.Owner().Verify(ctx, sql, ctl.outbox.Names.Slot()); err != nil {
-		return false, ignoreForeign(err)
-	}
-	err := ctl.searchSlot(ctx, sql, info, status)
-	return err == nil && ctl.decide(status).drop, err
-}
-
-// discard drops the slot, which requires confirmDrop, and reports the WAL that it still held as a gap.
-func (ctl *Controller) discard(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
-	switch { // detectGap reports the gap of an unusable slot
-	case status.Lost():
-		return ignoreForeign(ctl.dropLost(ctx, sql))
-	case !status.Usable(info):
-		return ignoreForeign(ctl.drop(ctx, sql, "it uses two-phase decoding"))
-	}
-
-	if err := ctl.checkNoMessages(ctx, sql, info); err != nil {
+	if err := g.checkLimit(status); err != nil {
 		return err
 	}
-	if err := ctl.drop(ctx, sql, ctl.slots.OverLimit(status)); err != nil {
-		return ignoreForeign(err)
+
+	if status.SafeWALSize < 0 && status.WALStatus != "" && status.WALStatus != "lost" {
+		g.logged.Warn(g.log, "the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk", "remedy", postgres.WALKeepSizeAdvice)
 	}
 
-	// Start at the recorded LSN, in case someone had moved the slot since the last session. If that
-	// is unreadable, the start is unknown.
-	record, _, err := state.SlotOf(ctl.outbox).Read(ctx, sql)
-	g := state.Gap{Cause: state.CauseRetainedWAL, To: status.Current}
-	if err == nil {
-		g.From = min(status.ConfirmedFlush, cmp.Or(record.Confirmed, status.ConfirmedFlush))
-	}
-
-	_, err = ctl.openGap(ctx, sql, info, g)
-	return err
+	return nil
 }
 
-func (ctl *Controller) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
-	return ctl.applyDrop(ctx, sql, slot.Change{Reason: reason})
-}
+// MustWait returns why the relay should retry streaming instead of polling, or "". It waits only for
+// an intact slot. Polling would publish newer events before those whose rows were deleted, and would not
+// wait for standbys. With an error, the reason is the one that was known before.
+func (g *DiskGuard) MustWait(ctx context.Context) (why string, err error) {
+	err = withSlot(ctx, g.slots, func(sql *pgx.Conn, info table.Info, status slot.Status) error {
+		if !status.Usable(info) || !status.Publishes() || len(status.MissingColumns) > 0 {
+			return nil
+		}
 
-// dropLost drops an invalidated slot, but not its replacement, which may hold the only copy of new events.
-func (ctl *Controller) dropLost(ctx context.Context, sql *pgx.Conn) error {
-	err := ctl.applyDrop(ctx, sql, slot.Change{Reason: "PostgreSQL has invalidated it", IfLost: true})
-	if errors.Is(err, slot.ErrReplaced) {
-		return &delivery.RestartError{Reason: delivery.ReasonGap, Text: err.Error()}
-	}
-	return err
-}
+		if err := g.slots.Owner().Verify(ctx, sql, g.slots.Names.Slot()); err != nil {
+			return ignoreForeign(err)
+		}
 
-func (ctl *Controller) applyDrop(ctx context.Context, sql *pgx.Conn, c slot.Change) error {
-	c.Slot = ctl.outbox.Names.Slot()
-	c.Owner = ctl.slots.Owner()
-	c.Grace = walsenderGrace
-
-	err := slot.Apply(ctx, sql, ctl.log, c)
-	if err == nil {
-		ctl.forgetSlot()
-	}
-	return err
-}
-
-func (ctl *Controller) forgetSlot() {
-	ctl.setup.prepared = 0
-	ctl.setup.creatingAt = 0
-	ctl.polled.stop()
-	ctl.failedSearches.Store(0)
-}
-
-func ignoreForeign(err error) error {
-	if _, foreign := errors.AsType[*slot.ForeignError](err); foreign {
+		// If walrelay_state is unreadable, rely on the deletes that this process has seen. Polling
+		// by mistake does not drop the slot, so its events can still be streamed later.
+		_ = g.deletes.load(ctx, sql)
+		why = g.inputs(status).whyNotPoll()
 		return nil
+	})
+	if err != nil {
+		status, _ := g.lastKnown.Status()
+		why = g.inputs(status).whyNotPoll()
 	}
-	return err
+	return why, err
 }

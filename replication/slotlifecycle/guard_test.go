@@ -5,9 +5,11 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"walrelay/delivery"
+	"walrelay/postgres/slot"
 )
 
 // Exactly one row of each table applies to each combination of facts.
@@ -62,5 +64,17 @@ func TestDeliberateRestartsAreGaps(t *testing.T) {
 		if got, ok := errors.AsType[*delivery.RestartError](err); !ok || got.Reason != "wal_gap" {
 			t.Errorf("%v: got %#v, want reason wal_gap", err, got)
 		}
+	}
+}
+
+func TestLagIsReportedOnceEachTimeTheLimitIsCrossed(t *testing.T) {
+	ctl, log := newOffline()
+	over := slot.Status{Slot: true, Restart: 1, ConfirmedFlush: 1, Current: 4 << 20}
+	within := slot.Status{Slot: true, Restart: 1, ConfirmedFlush: 1, Current: 2}
+	for _, status := range []slot.Status{over, over, within, over, over} {
+		must(t, ctl.Guard.checkLimit(status))
+	}
+	if got := strings.Count(log.String(), "disk is at risk"); got != 2 {
+		t.Errorf("%d warnings, want 2", got)
 	}
 }

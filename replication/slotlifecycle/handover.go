@@ -21,11 +21,22 @@ import (
 // With more, the relay returns to polling.
 const copyLimit = 50_000
 
+// CheckCrashes returns a *postgres.ModeError if the stream must still wait after repeated crashes. It is for a relay that polls.
+func (ctl *Controller) CheckCrashes(ctx context.Context) error {
+	if ctl.Crashes.waitError() == nil {
+		return nil
+	}
+	return withSlot(ctx, ctl.slots, func(_ *pgx.Conn, info table.Info, status slot.Status) error {
+		ctl.Crashes.observeSlot(status, info)
+		return ctl.Crashes.waitError()
+	})
+}
+
 // Prepare makes the slot ready for the switch from polling to streaming: it creates the slot if
 // necessary and waits for running write transactions. It runs concurrently with a polling session,
 // on its own connections, and does not take the advisory lock.
 func (ctl *Controller) Prepare(ctx context.Context) (err error) {
-	sql, err := postgres.Connect(ctx, ctl.outbox.Database, 0)
+	sql, err := postgres.Connect(ctx, ctl.deps.Outbox.Database, 0)
 	if err != nil {
 		return err
 	}
@@ -36,7 +47,7 @@ func (ctl *Controller) Prepare(ctx context.Context) (err error) {
 		return err
 	}
 
-	repl, err := ctl.connectReplication(ctx)
+	repl, err := ctl.provisioner.connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -52,15 +63,15 @@ func (ctl *Controller) Prepare(ctx context.Context) (err error) {
 	}
 
 	if status.Usable(info) && status.Unfinished() {
-		return fmt.Errorf("slot %q is still being created by pid %d, which waits for running write transactions", ctl.outbox.Names.Slot(), status.ActivePID)
+		return fmt.Errorf("slot %q is still being created by pid %d, which waits for running write transactions", ctl.deps.Outbox.Names.Slot(), status.ActivePID)
 	}
 
-	record, _, err := ctl.detectGap(ctx, sql, info, status, state.Polling)
+	record, _, err := ctl.detector.detect(ctx, sql, info, status, state.Polling)
 	if err != nil {
 		return err
 	}
 
-	status, err = ctl.discardIfReplaceable(ctx, sql, info, status)
+	status, err = ctl.Guard.dropIfReplaceable(ctx, sql, info, status)
 	if err != nil {
 		return err
 	}
@@ -70,7 +81,7 @@ func (ctl *Controller) Prepare(ctx context.Context) (err error) {
 		}
 	}
 
-	if err := ctl.preparePublication(ctx, sql, info, status, &record); err != nil {
+	if err := ctl.publication.prepare(ctx, sql, info, status, &record); err != nil {
 		return err
 	}
 
@@ -80,13 +91,13 @@ func (ctl *Controller) Prepare(ctx context.Context) (err error) {
 		if err := ctl.polled.claim(ctx, sql, info.TableOID, status.Current); err != nil {
 			return err
 		}
-		if err := ctl.createSlot(ctx, sql, repl, info, nil); err != nil {
+		if err := ctl.provisioner.create(ctx, sql, repl, info, nil); err != nil {
 			return err
 		}
 	}
 
 	if record.Slot == "" {
-		if err := ctl.recordFirstSlot(ctx, sql, info, record); err != nil {
+		if err := ctl.provisioner.recordFirstSlot(ctx, sql, info, record); err != nil {
 			return err
 		}
 	}
@@ -102,29 +113,8 @@ func (ctl *Controller) Prepare(ctx context.Context) (err error) {
 		return err
 	}
 
-	ctl.setup.prepared = status.ConfirmedFlush
+	ctl.provisioner.prepared = status.ConfirmedFlush
 	return nil
-}
-
-// recordFirstSlot stores the position of a slot that has never streamed. It already collects events,
-// so losing it before the first stream is a WAL gap too.
-func (ctl *Controller) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info table.Info, r state.SlotRecord) error {
-	status, err := ctl.slots.Status(ctx, sql)
-	if err != nil {
-		return err
-	}
-	if !status.Slot {
-		return nil
-	}
-
-	r.Slot = ctl.outbox.Names.Slot()
-	r.Confirmed = status.ConfirmedFlush
-
-	_, err = state.SlotOf(ctl.outbox).Write(ctx, sql, info, r)
-	if errors.Is(err, state.ErrLocked) {
-		return nil // the first stream stores it
-	}
-	return err
 }
 
 // Inherit records the rows that earlier sessions have published, before a copying session settles them
@@ -134,10 +124,10 @@ func (s *Start) Inherit(ctx context.Context, published []checkpoint.Pending) err
 		return nil
 	}
 
-	if err := s.lifecycle.polled.claim(ctx, s.sql, s.info.TableOID, 0); err != nil {
+	if err := s.polled.claim(ctx, s.sql, s.info.TableOID, 0); err != nil {
 		return err
 	}
-	return s.lifecycle.polled.store(ctx, s.sql, published)
+	return s.polled.store(ctx, s.sql, published)
 }
 
 // PendingRows returns, in order, the ids of the rows that a copying session must publish from the table.
@@ -160,7 +150,7 @@ func (s *Start) PendingRows(ctx context.Context, verifyLock func(context.Context
 	}
 
 	if unsorted || len(rows) > copyLimit {
-		s.lifecycle.setup.prepared = 0
+		s.provisioner.prepared = 0
 		return nil, errors.Join(ErrNeedsPolling, s.writeState(ctx, state.State{Phase: state.Polling}))
 	}
 
@@ -200,7 +190,7 @@ func (s *Start) Copied(ctx context.Context, rows int) error {
 		return err
 	}
 
-	s.lifecycle.polled.handOver(s.snapshot)
+	s.polled.handOver(s.snapshot)
 	s.log.Info("handover complete: streaming from the slot", "slot", s.outbox.Names.Slot(), "rows_copied", rows, "snapshot", s.snapshot, "lsn", at.String())
 	return nil
 }

@@ -32,9 +32,3 @@ func (n *nextHorizon) advance(last state.Horizon, lsn pglogrepl.LSN) state.Horiz
 	*n = nextHorizon{}
 	return reached
 }
-
-// awaitsRecovery reports whether the stream has continued past missed rows, which the horizon must not pass.
-func (w *Watcher) awaitsRecovery() bool {
-	own := w.lifecycle.LastGap()
-	return w.gap.Unrecovered() || own != nil && own.At.After(w.gap.At) && own.Unrecovered()
-}

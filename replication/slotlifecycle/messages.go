@@ -3,11 +3,8 @@ package slotlifecycle
 import (
 	"context"
 
-	"github.com/jackc/pgx/v5"
-
 	"walrelay/decoder"
 	"walrelay/postgres/state"
-	"walrelay/postgres/table"
 )
 
 // Logical messages have no copy outside the slot. walrelay_state therefore records whether a slot will
@@ -32,7 +29,7 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 		o.Initial[c.Name] = decoder.InitialValue{Text: c.Initial, Unknown: c.Computed}
 	}
 
-	o.MaxBytes = s.lifecycle.deps.RowLimit
+	o.MaxBytes = s.deps.RowLimit
 	if !s.session.HasState {
 		s.log.Warn("outbox_emit refuses every event without walrelay_state", "remedy", "run "+s.outbox.Command("migrate up"))
 		return o, nil
@@ -43,7 +40,7 @@ func (s *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, e
 		return o, err
 	}
 
-	next := stored.WithColumns(s.info.TableOID, names).WithStream(s.outbox.MessagePrefix, s.outbox.Names.Slot(), s.lifecycle.deps.RowLimit)
+	next := stored.WithColumns(s.info.TableOID, names).WithStream(s.outbox.MessagePrefix, s.outbox.Names.Slot(), s.deps.RowLimit)
 	o.Former = next.Former
 	o.MaxBytes = next.MaxBytes
 
@@ -70,13 +67,4 @@ func (s *Start) refuseMessages(ctx context.Context) error {
 
 	stored.Slot = ""
 	return state.MessagesOf(s.outbox).Write(ctx, s.sql, s.info, stored)
-}
-
-// checkNoMessages keeps the disk guard of a relay with other settings from dropping a slot with messages.
-func (ctl *Controller) checkNoMessages(ctx context.Context, conn *pgx.Conn, info table.Info) error {
-	stored, err := state.MessagesOf(ctl.outbox).Read(ctx, conn, info)
-	if err != nil {
-		return err
-	}
-	return stored.Check(ctl.outbox, info)
 }

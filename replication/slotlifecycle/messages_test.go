@@ -98,17 +98,17 @@ func newRig(t *testing.T, prefix string) *rig {
 
 func (r *rig) recordMessages(t *testing.T) {
 	t.Helper()
-	must(t, state.MessagesOf(r.outbox).Write(t.Context(), r.sql, r.info, state.Messages{Prefix: pgfake.MessagePrefix, Slot: slotName}))
+	must(t, state.MessagesOf(r.deps.Outbox).Write(t.Context(), r.sql, r.info, state.Messages{Prefix: pgfake.MessagePrefix, Slot: slotName}))
 }
 
 // A replica with the default settings can reach the disk guard without starting a session, for example
 // while it waits for Kafka during a rollout that enables messages.
 func TestDiskGuardKeepsASlotWithMessages(t *testing.T) {
 	guards := map[string]func(*Controller, context.Context) error{
-		"fallback":         (*Controller).Abandon,
+		"fallback":         func(ctl *Controller, ctx context.Context) error { return ctl.Guard.Abandon(ctx) },
 		"handover":         (*Controller).Prepare,
-		"without the lock": (*Controller).guardIfNoLeader,
-		"periodic":         func(ctl *Controller, ctx context.Context) error { _, err := ctl.guard(ctx); return err },
+		"without the lock": func(ctl *Controller, ctx context.Context) error { return ctl.Guard.enforceIfNoLeader(ctx) },
+		"periodic":         func(ctl *Controller, ctx context.Context) error { _, err := ctl.Guard.enforce(ctx); return err },
 	}
 	for name, guard := range guards {
 		for _, messages := range []bool{false, true} {
@@ -147,14 +147,14 @@ func TestMessagesAreRefusedUntilANewSlotIsAdopted(t *testing.T) {
 		ctx := t.Context()
 		expectSlot := func(when, want string) {
 			t.Helper()
-			got, err := state.MessagesOf(r.outbox).Read(ctx, r.sql, r.info)
+			got, err := state.MessagesOf(r.deps.Outbox).Read(ctx, r.sql, r.info)
 			if err != nil || got.Prefix != pgfake.MessagePrefix || got.Slot != want {
 				t.Errorf("%s, the record is %+v (%v), want the prefix and slot %q", when, got, err, want)
 			}
 		}
 
 		r.recordMessages(t)
-		repl, err := r.connectReplication(ctx)
+		repl, err := r.provisioner.connect(ctx)
 		must(t, err)
 		defer postgres.Close(repl)
 

@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
+	"sync/atomic"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pglogrepl"
@@ -21,9 +23,6 @@ import (
 	"walrelay/postgres/table"
 )
 
-// A stream notices a deleted row only after it has published the event. Before the disk guard drops a slot, it therefore
-// decodes the waiting events and looks for their rows.
-
 const (
 	// searchMessages bounds what the server buffers at a time, on a disk that may be almost full. An event takes up to three.
 	searchMessages = 300_000
@@ -36,56 +35,70 @@ const (
 // ErrSearchFailed means that the disk guard cannot decide yet. It does so after searchAttempts such errors at the latest.
 var ErrSearchFailed = errors.New("the search of the slot for events whose rows were deleted has failed")
 
-// searchSlot observes a delete if the slot has the only copy of an event, or if that cannot be ruled out. Decoding can
+// slotSearch searches the slot for the only copy of an event. A stream notices a deleted row only after it has published the
+// event. Before the disk guard drops a slot, it therefore decodes the waiting events and looks for their rows.
+type slotSearch struct {
+	slots     *slot.Manager
+	outbox    *table.Outbox
+	log       *slog.Logger
+	deletes   *Deletes
+	crashes   *Crashes
+	lastKnown *LastKnown
+	polled    *Polled
+
+	awaitsSkip atomic.Bool // a search has ended at WAL that the stream can skip, and the slot is still over its limit
+}
+
+// run observes a delete if the slot has the only copy of an event, or if that cannot be ruled out. Decoding can
 // fail or even crash the server, so the attempts are limited, and none is made if the stream has crashed it.
-func (ctl *Controller) searchSlot(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
-	if ctl.crashes.count >= crashLimit {
-		return ctl.keepUnsearched(ctx, sql, info, errors.New("PostgreSQL has crashed repeatedly while it decoded this WAL"))
+func (s *slotSearch) run(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
+	if s.crashes.count >= crashLimit {
+		return s.keepUnsearched(ctx, sql, info, errors.New("PostgreSQL has crashed repeatedly while it decoded this WAL"))
 	}
 
-	row, err := ctl.findDeleted(ctx, sql, info, status.Current)
+	row, err := s.findDeleted(ctx, sql, info, status.Current)
 	switch {
 	case row != "":
-		ctl.ObserveDeletes(true)
-		ctl.log.Warn("the slot is kept, because it has the only copy of an event whose row was deleted", "slot", ctl.outbox.Names.Slot(), "row", row)
-		return ctl.storeDeletes(ctx, sql, info)
+		s.deletes.Observe(true)
+		s.log.Warn("the slot is kept, because it has the only copy of an event whose row was deleted", "slot", s.outbox.Names.Slot(), "row", row)
+		return s.deletes.store(ctx, sql, info)
 	case err == nil || ctx.Err() != nil:
 		return cmp.Or(err, ctx.Err())
 	case postgres.HasCode(err, pgerrcode.ObjectInUse, pgerrcode.LockNotAvailable):
 		return fmt.Errorf("search the slot for events whose rows were deleted: %w", err)
 	case postgres.HasCode(err, pgerrcode.UndefinedObject, pgerrcode.CharacterNotInRepertoire, pgerrcode.UntranslatableCharacter):
-		ctl.awaitsSkip.Store(true) // see Undecodable: a stream skips no WAL once a delete is observed, and would never get further
+		s.awaitsSkip.Store(true) // see Undecodable: a stream skips no WAL once a delete is observed, and would never get further
 		return nil
-	case ctl.failedSearches.Add(1) < searchAttempts:
+	case s.crashes.failedSearches.Add(1) < searchAttempts:
 		return fmt.Errorf("%w: %w", ErrSearchFailed, err)
 	}
-	return ctl.keepUnsearched(ctx, sql, info, err)
+	return s.keepUnsearched(ctx, sql, info, err)
 }
 
 // keepUnsearched treats the slot as if it had the only copy of an event. Storing that spares the server the searches of later leaders.
-func (ctl *Controller) keepUnsearched(ctx context.Context, sql *pgx.Conn, info table.Info, cause error) error {
-	ctl.ObserveDeletes(true)
-	ctl.failedSearches.Store(0)
-	ctl.log.Warn("the slot is kept, because it cannot be searched for events whose rows were deleted: "+
-		"the disk guard and the fallback to polling are off for seven days", "slot", ctl.outbox.Names.Slot(), "error", cause, "remedy", ctl.dropAdvice())
-	return ctl.storeDeletes(ctx, sql, info)
+func (s *slotSearch) keepUnsearched(ctx context.Context, sql *pgx.Conn, info table.Info, cause error) error {
+	s.deletes.Observe(true)
+	s.crashes.failedSearches.Store(0)
+	s.log.Warn("the slot is kept, because it cannot be searched for events whose rows were deleted: "+
+		"the disk guard and the fallback to polling are off for seven days", "slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
+	return s.deletes.store(ctx, sql, info)
 }
 
 // errFound ends the search of the slot.
 var errFound = errors.New("a deleted row was found")
 
 // findDeleted returns the id of a row that is gone although its event is unpublished, or "".
-func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN) (deleted string, err error) {
-	isUnpublished, err := ctl.readUnpublished(ctx, sql, info)
+func (s *slotSearch) findDeleted(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN) (deleted string, err error) {
+	isUnpublished, err := s.readUnpublished(ctx, sql, info)
 	if err != nil {
 		return "", err
 	}
-	query, err := ctl.goneSQL(ctx, sql, info)
+	query, err := s.goneSQL(ctx, sql, info)
 	if err != nil {
 		return "", err
 	}
 
-	err = ctl.peekRows(ctx, sql, info, until, func(rows []slotRow) error {
+	err = s.peekRows(ctx, sql, info, until, func(rows []slotRow) error {
 		rows = slices.DeleteFunc(rows, func(r slotRow) bool { return !isUnpublished(r) })
 		for batch := range slices.Chunk(rows, searchBatch) {
 			gone, err := findGone(ctx, sql, query, batch)
@@ -106,17 +119,17 @@ func (ctl *Controller) findDeleted(ctx context.Context, sql *pgx.Conn, info tabl
 }
 
 // goneSQL returns the query for findGone.
-func (ctl *Controller) goneSQL(ctx context.Context, sql *pgx.Conn, info table.Info) (string, error) {
+func (s *slotSearch) goneSQL(ctx context.Context, sql *pgx.Conn, info table.Info) (string, error) {
 	lacks := func(t outbox.Table, column string) string {
 		return fmt.Sprintf("NOT EXISTS (SELECT FROM %s l WHERE %s)", t.SQL(), info.Model.Keys.ID.Operators.Equal("l."+postgres.Ident(column), "w.id"))
 	}
-	gone := lacks(ctl.outbox.Table, info.Model.Keys.ID.Name)
-	schema, unusable, err := deadletter.For(ctl.outbox).ReadSchema(ctx, sql, info)
+	gone := lacks(s.outbox.Table, info.Model.Keys.ID.Name)
+	schema, unusable, err := deadletter.For(s.outbox).ReadSchema(ctx, sql, info)
 	if err != nil {
 		return "", err
 	}
 	if unusable == "" {
-		gone += " AND " + lacks(ctl.outbox.Table.DeadLetters(), schema.Keys.ID.Name)
+		gone += " AND " + lacks(s.outbox.Table.DeadLetters(), schema.Keys.ID.Name)
 	}
 	return fmt.Sprintf("/* walrelay:gone */ SELECT pg_current_snapshot()::text, "+
 		"ARRAY(SELECT w.n FROM unnest($1::text[]::%s) WITH ORDINALITY w (id, n) WHERE %s)", info.Model.IDArrayType(), gone), nil
@@ -156,32 +169,32 @@ type slotRow struct {
 
 // readUnpublished returns a function that reports whether a row is known not to be on Kafka. Any other may have been deleted
 // because it was published.
-func (ctl *Controller) readUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info) (func(slotRow) bool, error) {
-	stored, err := state.PhaseOf(ctl.outbox).Read(ctx, sql, info)
+func (s *slotSearch) readUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info) (func(slotRow) bool, error) {
+	stored, err := state.PhaseOf(s.outbox).Read(ctx, sql, info)
 	if err != nil {
 		return nil, err
 	}
-	progress, err := state.ProgressOf(ctl.outbox).Read(ctx, sql, info, ctl.StreamName())
+	progress, err := state.ProgressOf(s.outbox).Read(ctx, sql, info, streamName(s.slots))
 	if err != nil {
 		return nil, err
 	}
 
 	polls := stored.Phase == state.Polling || stored.Phase == state.Copying
 	return func(r slotRow) bool {
-		if r.at.LSN < pglogrepl.LSN(ctl.settledLSN.Load()) || r.at.Before(progress.Settled) || r.at.Before(progress.Published) {
+		if r.at.LSN < pglogrepl.LSN(s.lastKnown.settledLSN.Load()) || r.at.Before(progress.Settled) || r.at.Before(progress.Published) {
 			return false
 		}
 		if !polls && r.at.LSN >= stored.Until {
 			return true
 		}
-		polled, complete := ctl.polled.find(r.row.WithOrigin(info.IDGeneration.Value, 0), r.at.LSN, stored.Snapshot)
+		polled, complete := s.polled.find(r.row.WithOrigin(info.IDGeneration.Value, 0), r.at.LSN, stored.Snapshot)
 		return complete && !polled
 	}, nil
 }
 
 // peekRows passes the events in the slot to f, in parts. It can repeat the first part.
-func (ctl *Controller) peekRows(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN, f func([]slotRow) error) error {
-	d := decoder.New(ctl.outbox.Table, ctl.outbox.Columns, 0)
+func (s *slotSearch) peekRows(ctx context.Context, sql *pgx.Conn, info table.Info, until pglogrepl.LSN, f func([]slotRow) error) error {
+	d := decoder.New(s.outbox.Table, s.outbox.Columns, 0)
 	d.Read(info.Model.DecoderOptions)
 	d.Expect(info.Columns)
 	d.AcceptOutdated(info.Columns)
@@ -207,7 +220,7 @@ func (ctl *Controller) peekRows(ctx context.Context, sql *pgx.Conn, info table.I
 		}
 		return nil
 	}
-	return ctl.slots.PeekInParts(ctx, sql, until, searchMessages, add, func() error {
+	return s.slots.PeekInParts(ctx, sql, until, searchMessages, add, func() error {
 		part := rows
 		rows = rows[:0]
 		return f(part)

@@ -2,7 +2,6 @@ package slotlifecycle
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -10,7 +9,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/delivery"
 	"walrelay/outbox"
+	"walrelay/postgres"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 )
@@ -30,9 +31,13 @@ type Lookup interface {
 // afterwards. Their rows were published from the table and must be skipped, except those that the
 // application deleted before a poll saw them. It belongs to the goroutine that reads the stream.
 type Overlap struct {
-	lifecycle *Controller
-	info      table.Info
-	lookup    Lookup
+	deps    *delivery.Deps
+	clock   *postgres.Clock
+	polled  *Polled
+	deletes *Deletes
+	gaps    *Gaps
+	info    table.Info
+	lookup  Lookup
 
 	covered   checkpoint.Covered // those transactions
 	snapshot  string             // the pg_snapshot that ended polling
@@ -55,21 +60,21 @@ func (o *Overlap) Free() { o.stored = nil }
 // call it.
 func (o *Overlap) Confirming(lsn pglogrepl.LSN) {
 	if lsn >= o.covered.Until {
-		o.lifecycle.polled.stop()
+		o.polled.stop()
 	}
 }
 
 // StopResending stops publishing polled rows a second time. Call it, from any goroutine, if such a row may
 // have needed a dead letter. None can be written for a settled row, so the session ends, and resending
 // the row would end every later session too.
-func (o *Overlap) StopResending() { o.lifecycle.polled.stopResending() }
+func (o *Overlap) StopResending() { o.polled.stopResending() }
 
 // WasPolled reports whether to skip a row of a covered transaction. If not, the application counts
 // as one that deletes rows, unless the row was inserted into a table that has been replaced.
 func (o *Overlap) WasPolled(ev *outbox.Event, row checkpoint.Row, at outbox.Position, txn *decoder.Begin, tableOID uint32) (bool, error) {
-	polled, err := o.check(o.lifecycle.deps.OrderKey(ev), row, at, txn)
+	polled, err := o.check(o.deps.OrderKey(ev), row, at, txn)
 	if !polled && err == nil && tableOID == o.info.TableOID {
-		o.lifecycle.ObserveDeletes(true)
+		o.deletes.Observe(true)
 	}
 	return polled, err
 }
@@ -78,35 +83,31 @@ func (o *Overlap) WasPolled(ev *outbox.Event, row checkpoint.Row, at outbox.Posi
 // poll saw it, so it is published even at the risk of a duplicate. In at-least-once the later rows of
 // its key are then published again too, so that the key ends on its newest event.
 func (o *Overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn *decoder.Begin) (polled bool, err error) {
-	ctl := o.lifecycle
 	switch {
-	case ctl.polled.isResent(key, at):
+	case o.polled.isResent(key, at):
 		return false, nil
 	case txn.FinalLSN < o.delivered:
 		return true, nil
 	case row.Generation() == checkpoint.UnknownGeneration: // a polled row with this id may have been another event
-		ctl.polled.resend(key, at)
+		o.polled.resend(key, at)
 		return false, nil
 	}
 
 	found, complete, err := o.findPolled(row, txn.FinalLSN)
-	if err != nil {
+	if err != nil || found {
 		return found, err
-	}
-	if found {
-		return found, nil
 	}
 
 	// retained means that the relay cannot have deleted the row, neither on publishing nor for
 	// retention. If the row is absent, the application deleted it, possibly before a poll.
-	retained := !ctl.polled.deletes() && ctl.clock.Since(txn.CommitTime) < cleanupAge
-	if row.IsComplete() && (complete || retained || ctl.WALOnly()) {
+	retained := !o.polled.deletesPublished() && o.clock.Since(txn.CommitTime) < cleanupAge
+	if row.IsComplete() && (complete || retained || o.deletes.WALOnly()) {
 		present, err := o.lookup.InTable(row)
 		if err != nil { // the row may be present, and resend would keep later sessions from looking again
 			return false, err
 		}
-		if !present && !ctl.polled.knowsAllCopies(txn.FinalLSN, o.snapshot) {
-			ctl.polled.resend(key, at)
+		if !present && !o.polled.knowsAllCopies(txn.FinalLSN, o.snapshot) {
+			o.polled.resend(key, at)
 		}
 		return present, nil
 	}
@@ -120,15 +121,15 @@ func (o *Overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn 
 // commit. Each has its own bound: the one in memory exists in every mode but lacks the rows of other
 // processes, and the one in walrelay_state has those but is written only in some modes.
 func (o *Overlap) findPolled(row checkpoint.Row, commit pglogrepl.LSN) (found, complete bool, err error) {
-	found, complete = o.lifecycle.polled.find(row, commit, o.snapshot)
-	if found || !o.lifecycle.polled.stores(o.info) {
+	found, complete = o.polled.find(row, commit, o.snapshot)
+	if found || !o.polled.stores(o.info) {
 		return found, complete, nil
 	}
 
 	stored := o.stored
 	if stored == nil {
 		err = o.lookup.Query(func(ctx context.Context, conn *pgx.Conn) (err error) {
-			stored, err = state.PolledOf(o.lifecycle.outbox).Read(ctx, conn, commit)
+			stored, err = state.PolledOf(o.deps.Outbox).Read(ctx, conn, commit)
 			o.stored = stored
 			return err
 		})
@@ -153,10 +154,6 @@ func (o *Overlap) reportGap(from pglogrepl.LSN) error {
 	}
 
 	return o.lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
-		err := state.GapOf(o.lifecycle.outbox).Write(ctx, conn, o.info, o.lifecycle.reportGap(g))
-		if errors.Is(err, state.ErrLocked) {
-			return nil
-		}
-		return err
+		return ignoreLocked(state.GapOf(o.deps.Outbox).Write(ctx, conn, o.info, o.gaps.report(g)))
 	})
 }

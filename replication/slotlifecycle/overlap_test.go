@@ -27,12 +27,12 @@ func TestAbsentRowIsPublishedIfRowsAreDeleted(t *testing.T) {
 	for _, deletes := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRig(t, "")
-			r.ObserveDeletes(deletes)
-			o := &Overlap{lifecycle: r.Controller, info: r.info, lookup: emptyTable{r.sql}}
+			r.Deletes.Observe(deletes)
+			o := &Overlap{deps: r.deps, clock: r.Clock(), polled: r.polled, deletes: r.Deletes, gaps: r.Gaps, info: r.info, lookup: emptyTable{r.sql}}
 			txn := &decoder.Begin{FinalLSN: 100, CommitTime: time.Now().Add(-2 * cleanupAge)}
 			skipped, err := o.check([]byte("key"), checkpoint.Row{RowID: 1, EventID: outbox.EventID{1}}, outbox.Position{LSN: 100}, txn)
 			must(t, err)
-			if reported := r.LastGap() != nil; skipped == deletes || reported != skipped {
+			if reported := r.Gaps.Last() != nil; skipped == deletes || reported != skipped {
 				t.Errorf("with deletes=%v: skipped=%v, and a gap is reported: %v", deletes, skipped, reported)
 			}
 		})

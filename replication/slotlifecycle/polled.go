@@ -85,13 +85,6 @@ func (p *Polled) stop() {
 	p.noResend = false
 }
 
-// markIncomplete records that another relay may have published rows from the table.
-func (p *Polled) markIncomplete() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.from = 0
-}
-
 func (p *Polled) handOver(snapshot string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

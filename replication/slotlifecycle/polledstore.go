@@ -22,16 +22,15 @@ type polledTarget struct {
 	delivered pglogrepl.LSN
 }
 
-// deletes reports whether published rows are removed.
-func (p *Polled) deletes() bool { return p.deps.Outbox.AfterPublish == checkpoint.Delete }
+func (p *Polled) deletesPublished() bool { return p.deps.Outbox.AfterPublish == checkpoint.Delete }
 
 // stores reports whether walrelay_state lists the polled rows that the slot will replay. A reusable id
 // would not prove that a row is the one that was polled.
 func (p *Polled) stores(info table.Info) bool {
-	return (p.deps.Guarantee.Transactional() || p.deletes()) && !info.Model.ReusableIDs()
+	return (p.deps.Guarantee.Transactional() || p.deletesPublished()) && !info.Model.ReusableIDs()
 }
 
-// setTarget enables Store for the table, if it applies.
+// setTarget enables store for the table, if it applies.
 func (p *Polled) setTarget(info table.Info, delivered pglogrepl.LSN) {
 	var target *polledTarget
 	if p.stores(info) {
@@ -45,7 +44,7 @@ func (p *Polled) setTarget(info table.Info, delivered pglogrepl.LSN) {
 // from is an LSN such that no later commit has been published yet, or 0 if none is known.
 func (p *Polled) claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, from pglogrepl.LSN) error {
 	return p.leadership.Claim(ctx, conn, tableOID, func(last state.LastLeader) pglogrepl.LSN {
-		p.succeed(last)
+		p.observeLeader(last)
 		if p.target.Load() == nil {
 			return 0
 		}
@@ -56,8 +55,8 @@ func (p *Polled) claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, fro
 // ClaimLead is the claim of a session that streams. It polls no row, so the stored record of polled rows stays complete.
 // If the claim is locked, the stream starts without it, and the next session begins a new delivery.Term.
 func (s *Start) ClaimLead(ctx context.Context) error {
-	err := s.lifecycle.polled.leadership.Claim(ctx, s.sql, s.info.TableOID, func(last state.LastLeader) pglogrepl.LSN {
-		s.lifecycle.polled.succeed(last)
+	err := s.polled.leadership.Claim(ctx, s.sql, s.info.TableOID, func(last state.LastLeader) pglogrepl.LSN {
+		s.polled.observeLeader(last)
 		return last.StoredFrom
 	})
 	if postgres.IsLockTimeout(err) {
@@ -66,11 +65,13 @@ func (s *Start) ClaimLead(ctx context.Context) error {
 	return err
 }
 
-// succeed marks the record of polled rows in memory as incomplete if the last leader was another process, which may have
+// observeLeader marks the record of polled rows in memory as incomplete if the last leader was another process, which may have
 // polled further rows. It must precede the write that replaces last, because that write may commit although it reports an error.
-func (p *Polled) succeed(last state.LastLeader) {
+func (p *Polled) observeLeader(last state.LastLeader) {
 	if last.Process != p.leadership.Process() {
-		p.markIncomplete()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.from = 0
 	}
 }
 
@@ -129,14 +130,4 @@ func (p *Polled) markStored(rows []checkpoint.Row) (full bool) {
 		p.stored[row] = true
 	}
 	return len(p.stored) >= polledLimit
-}
-
-// StoreStreamed adds streamed rows to the stored record, before the relay deletes them ahead of its stored progress. If it polled
-// next, the slot would replay them like polled rows. A full record omits them, which can only cause duplicates.
-func (w *Watcher) StoreStreamed(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Row) error {
-	if len(rows) == 0 || !w.lifecycle.polled.stores(w.info) {
-		return nil
-	}
-	_, err := state.PolledOf(w.lifecycle.outbox).Add(ctx, conn, w.info.TableOID, rows, w.record.Confirmed)
-	return err
 }

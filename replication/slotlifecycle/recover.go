@@ -85,7 +85,7 @@ func (r Recovery) Run(ctx context.Context) (listed int64, err error) {
 	})
 
 	session := delivery.Session{Admission: delivery.Admission{HasState: true}} // checkApplies verifies that
-	rec := &recovery{Recovery: r, start: &Start{lifecycle: ctl, outbox: ctl.outbox, log: ctl.log, session: session}}
+	rec := &recovery{Recovery: r, start: ctl.newStart(Leader{Session: session})}
 	rec.start.sql, err = postgres.Connect(ctx, o.Database, 0)
 	if err != nil {
 		return 0, err
@@ -117,7 +117,7 @@ func (rec *recovery) run(ctx context.Context) (listed int64, err error) {
 	}
 
 	var result recovered
-	err = rec.start.lifecycle.deps.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) (err error) {
+	err = rec.start.deps.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) (err error) {
 		if err := rec.checkApplies(ctx); err != nil { // a relay may have led in between
 			return err
 		}
@@ -208,7 +208,7 @@ func (rec *recovery) acquire(ctx context.Context) (*leader.Lock, error) {
 			return lock, nil
 		}
 
-		status, err := s.lifecycle.slots.Find(ctx, s.sql)
+		status, err := s.slots.Find(ctx, s.sql)
 		if err != nil {
 			return nil, err
 		}
@@ -235,7 +235,7 @@ func (rec *recovery) acquire(ctx context.Context) (*leader.Lock, error) {
 // secureSlot is step 1.
 func (rec *recovery) secureSlot(ctx context.Context) (err error) {
 	s := rec.start
-	s.repl, err = s.lifecycle.connectReplication(ctx)
+	s.repl, err = s.provisioner.connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -249,7 +249,7 @@ func (rec *recovery) secureSlot(ctx context.Context) (err error) {
 		return ErrNoGap
 	}
 
-	if err := s.adoptPublication(ctx); err != nil {
+	if err := s.publication.adopt(ctx, s.sql, s.info, &s.record, &s.gap); err != nil {
 		return err
 	}
 
@@ -307,7 +307,7 @@ func (r recovered) each(yield func(id string) error) error {
 // examine is step 2.
 func (rec *recovery) examine(ctx context.Context) (r recovered, err error) {
 	s := rec.start
-	if err := s.lifecycle.slots.AwaitWriters(ctx, s.sql); err != nil {
+	if err := s.slots.AwaitWriters(ctx, s.sql); err != nil {
 		return r, err
 	}
 	if err := rec.compare(ctx, &r); err != nil {
@@ -323,7 +323,7 @@ func (rec *recovery) examine(ctx context.Context) (r recovered, err error) {
 	}
 
 	// The stream skips every row of S, so the rows that the slot still holds must be listed in any case.
-	r.held, err = s.lifecycle.slots.SlotRows(ctx, s.sql, s.info, r.state.Until)
+	r.held, err = s.slots.SlotRows(ctx, s.sql, s.info, r.state.Until)
 	return r, err
 }
 

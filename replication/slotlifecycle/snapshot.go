@@ -20,7 +20,7 @@ func (s *Start) takeSnapshot(ctx context.Context, status slot.Status) error {
 		}
 	}
 
-	if err := s.lifecycle.slots.AwaitWriters(ctx, s.sql); err != nil {
+	if err := s.slots.AwaitWriters(ctx, s.sql); err != nil {
 		return err
 	}
 
@@ -37,13 +37,13 @@ func (s *Start) takeSnapshot(ctx context.Context, status slot.Status) error {
 
 // createSlotForSnapshot first records the slot's purpose, for resumesSnapshot.
 func (s *Start) createSlotForSnapshot(ctx context.Context, status slot.Status) error {
-	if err := s.lifecycle.preparePublication(ctx, s.sql, s.info, status, &s.record); err != nil {
+	if err := s.publication.prepare(ctx, s.sql, s.info, status, &s.record); err != nil {
 		return err
 	}
 	if err := state.SnapshotOf(s.outbox).Request(ctx, s.sql, s.info, s.outbox.Names.Slot()); err != nil {
 		return err
 	}
-	return s.lifecycle.createSlot(ctx, s.sql, s.repl, s.info, nil)
+	return s.provisioner.create(ctx, s.sql, s.repl, s.info, nil)
 }
 
 // resumesSnapshot reports whether a first start that finds a slot takes an initial snapshot. It does so
@@ -52,7 +52,7 @@ func (s *Start) createSlotForSnapshot(ctx context.Context, status slot.Status) e
 func (s *Start) resumesSnapshot(ctx context.Context) (bool, error) {
 	snapshot, err := state.SnapshotOf(s.outbox).Requested(ctx, s.sql, s.outbox.Names.Slot())
 	if snapshot {
-		snapshot, _, err = s.lifecycle.existingRows.Unknown(ctx, s.sql, s.info, false) // RELAY_EXISTING_ROWS may have changed since
+		snapshot, _, err = s.existingRows.Unknown(ctx, s.sql, s.info, false) // RELAY_EXISTING_ROWS may have changed since
 	}
 	if err == nil && !snapshot {
 		s.log.Info("the slot already exists: rows before its position are not published", "slot", s.outbox.Names.Slot())
@@ -72,7 +72,7 @@ func (s *Start) cancelSnapshot(ctx context.Context) error {
 
 // NextSnapshotChunk returns the next rows of the initial snapshot, or nil if none remain.
 func (s *Start) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, error) {
-	if s.lifecycle.settles() || !s.session.HasState { // with mark and delete, polling publishes the existing rows
+	if s.deletes.showsPublished() || !s.session.HasState { // with mark and delete, polling publishes the existing rows
 		return nil, nil
 	}
 	return state.SnapshotOf(s.outbox).NextChunk(ctx, s.sql, s.info)

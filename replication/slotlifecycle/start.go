@@ -35,9 +35,23 @@ type Leader struct {
 // Start is the slot of a session until that streams. The session calls Adopt, then PendingRows and
 // Copied if Origin.Copying is set, then Complete and StartReplication.
 type Start struct {
-	lifecycle *Controller
-	outbox    *table.Outbox
-	log       *slog.Logger
+	outbox       *table.Outbox
+	log          *slog.Logger
+	deps         *delivery.Deps
+	slots        *slot.Manager
+	existingRows ExistingRows
+	clock        *postgres.Clock
+
+	provisioner *provisioner
+	publication *publication
+	guard       *DiskGuard
+	skipper     *Skipper
+	detector    *gapDetector
+	gaps        *Gaps
+	deletes     *Deletes
+	crashes     *Crashes
+	lastKnown   *LastKnown
+	polled      *Polled
 
 	session    delivery.Session
 	sql        *pgx.Conn
@@ -58,7 +72,7 @@ type Start struct {
 // Start validates or creates the publication and the slot. It returns ErrNeedsPolling or a *postgres.ModeError
 // if the session cannot stream.
 func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
-	start := &Start{lifecycle: ctl, outbox: ctl.outbox, log: ctl.log, session: l.Session, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot}
+	start := ctl.newStart(l)
 	ctl.polled.setGeneration(l.Info)
 
 	status, err := start.examine(ctx)
@@ -66,10 +80,11 @@ func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
 		return nil, err
 	}
 
-	ctl.crashes.observeSlot(status, l.Info)
+	ctl.Crashes.observeSlot(status, l.Info)
 	f := start.inputs(status)
+	f.MayPoll = ctl.mayPoll
 	action := Plan(f)
-	if err := action.KeepRefusal(ctl.outbox); err != nil {
+	if err := action.KeepRefusal(ctl.deps.Outbox); err != nil {
 		return nil, err
 	}
 	if l.Session.LacksState() && action.Step != Refuse {
@@ -96,11 +111,29 @@ func (ctl *Controller) Start(ctx context.Context, l Leader) (*Start, error) {
 	return start, nil
 }
 
+func (ctl *Controller) newStart(l Leader) *Start {
+	return &Start{
+		outbox: ctl.deps.Outbox, log: ctl.deps.Log, deps: ctl.deps, slots: ctl.slots, existingRows: ctl.existingRows, clock: &ctl.clock,
+		provisioner: ctl.provisioner, publication: ctl.publication, guard: ctl.Guard, skipper: ctl.Skipper, detector: ctl.detector,
+		gaps: ctl.Gaps, deletes: ctl.Deletes, crashes: ctl.Crashes, lastKnown: ctl.LastKnown, polled: ctl.polled,
+		session: l.Session, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot,
+	}
+}
+
+// warnStateless logs once what the relay cannot do without walrelay_state.
+func (ctl *Controller) warnStateless(why string) {
+	ctl.logged.Warn(ctl.deps.Log, "gaps cannot be detected without walrelay_state: if the slot is replaced or advanced, or the publication changes "+
+		"while no relay runs, the stream skips events without a report", "reason", why)
+
+	if ctl.mayPoll {
+		ctl.logged.Warn(ctl.deps.Log, "this relay cannot change between the WAL and polling", "reason", why)
+	}
+}
+
 // examine reads the state and the slot, and reports a gap. If a slot exists afterwards, it belongs to
 // this outbox and can be streamed from.
 func (s *Start) examine(ctx context.Context) (slot.Status, error) {
-	ctl := s.lifecycle
-	status, err := ctl.slots.Find(ctx, s.sql)
+	status, err := s.slots.Find(ctx, s.sql)
 	if err != nil {
 		return status, err
 	}
@@ -110,25 +143,25 @@ func (s *Start) examine(ctx context.Context) (slot.Status, error) {
 	}
 
 	if s.session.HasState {
-		s.stored, err = state.PhaseOf(ctl.outbox).Read(ctx, s.sql, s.info)
+		s.stored, err = state.PhaseOf(s.outbox).Read(ctx, s.sql, s.info)
 		if err != nil {
 			return status, err
 		}
 	}
 
-	if ctl.setup.mayHaveCreated(status) && s.session.HasState && s.stored.Phase == state.Unknown {
+	if s.provisioner.mayHaveCreated(status) && s.session.HasState && s.stored.Phase == state.Unknown {
 		// The session that created the slot ended before it had checked for existing rows, and no relay has streamed since.
-		if err := ctl.drop(ctx, s.sql, reasonUnchecked); err != nil {
+		if err := s.provisioner.drop(ctx, s.sql, reasonUnchecked); err != nil {
 			return status, err
 		}
 		status.Slot = false
 	}
 
 	if status.Slot {
-		ctl.setup.created()
+		s.provisioner.created()
 	}
 	if s.stored.Phase == state.Copying {
-		ctl.polled.start(0)
+		s.polled.start(0)
 	}
 
 	status, err = s.checkContinuity(ctx, status)
@@ -142,39 +175,72 @@ func (s *Start) examine(ctx context.Context) (slot.Status, error) {
 	return status, s.checkSlot(ctx, status)
 }
 
+// checkContinuity detects a gap before the session streams, and replaces a lost slot at once if the
+// WAL is the only copy of the events. It returns the new state of the slot.
+func (s *Start) checkContinuity(ctx context.Context, status slot.Status) (_ slot.Status, err error) {
+	s.skipper.observePublication(status)
+	if !s.session.HasState {
+		s.record.Publication = s.lastKnown.stream.record.Publication
+		s.record.Verified = s.lastKnown.stream.record.Verified
+
+		switch {
+		case status.Lost():
+			s.gaps.report(state.Gap{Cause: state.CauseSlotLost, From: status.ConfirmedFlush, To: status.Current})
+		case !status.Slot && s.lastKnown.Streamed():
+			s.gaps.report(state.Gap{Cause: state.CauseSlotGone, From: s.lastKnown.stream.settled, To: status.Current})
+		}
+		return status, nil
+	}
+
+	s.record, s.gap, err = s.detector.detect(ctx, s.sql, s.info, status, s.stored.Phase)
+	if err != nil {
+		return status, err
+	}
+	if status.Usable(s.info) {
+		return status, s.skipper.advance(ctx, s.sql, s.info, status, &s.gap)
+	}
+	if !s.gap.Open || !s.guard.decide(status).recreate {
+		return status, nil
+	}
+
+	if err := s.provisioner.recreate(ctx, s.sql, s.repl, s.info, status); err != nil {
+		return status, err
+	}
+
+	return s.slots.Status(ctx, s.sql)
+}
+
 // checkSlot verifies an existing slot and its publication.
 func (s *Start) checkSlot(ctx context.Context, status slot.Status) error {
-	if err := s.lifecycle.slots.CheckSlot(ctx, s.sql, status, s.info.Database); err != nil {
+	if err := s.slots.CheckSlot(ctx, s.sql, status, s.info.Database); err != nil {
 		return err
 	}
-	if err := s.lifecycle.slots.CheckPublication(ctx, s.sql, status, s.info); err != nil {
+	if err := s.slots.CheckPublication(ctx, s.sql, status, s.info); err != nil {
 		return err
 	}
 	if err := s.warnIfShared(ctx); err != nil {
 		return err
 	}
-	return s.lifecycle.checkLimit(status)
+	return s.guard.checkLimit(status)
 }
 
 func (s *Start) inputs(status slot.Status) Inputs {
-	ctl := s.lifecycle
 	return Inputs{
-		Keep: !ctl.settles(), MayPoll: ctl.mayPoll, LeavingKeep: s.session.LeavingKeep,
+		Keep: !s.deletes.showsPublished(), LeavingKeep: s.session.LeavingKeep,
 		Slot: status.Slot, Publication: status.Publication, HasPublishedAt: s.info.HasPublishedAt, HasState: s.session.HasState,
-		streamed: ctl.last.streamed, prepared: ctl.setup.prepared != 0 && status.ConfirmedFlush == ctl.setup.prepared,
+		streamed: s.lastKnown.Streamed(), prepared: s.provisioner.prepared != 0 && status.ConfirmedFlush == s.provisioner.prepared,
 	}.WithState(s.stored, s.record, s.gap)
 }
 
 // ask finds out what Plan cannot decide from the stored state. The questions about existing rows also apply
 // RELAY_EXISTING_ROWS, which can mark those rows or decide to skip them.
 func (s *Start) ask(ctx context.Context, q Question, status slot.Status) (yes bool, err error) {
-	ctl := s.lifecycle
 	switch q {
 	case ApplyExistingRows:
 		if err := postgres.Ping(ctx, s.repl); err != nil { // a former leader must not skip its successor's rows
 			return false, fmt.Errorf("verify the advisory lock: %w", err)
 		}
-		return false, ctl.existingRows.ApplyExisting(ctx, s.sql, s.info)
+		return false, s.existingRows.ApplyExisting(ctx, s.sql, s.info)
 	case AnyPending:
 		rows, err := s.countPending(ctx, s.sql.PgConn())
 		if rows > 0 {
@@ -185,9 +251,9 @@ func (s *Start) ask(ctx context.Context, q Question, status slot.Status) (yes bo
 		return s.resumesSnapshot(ctx)
 	}
 
-	publish, skip, err := ctl.existingRows.Unknown(ctx, s.sql, s.info, q == PublishUnmarked)
+	publish, skip, err := s.existingRows.Unknown(ctx, s.sql, s.info, q == PublishUnmarked)
 	if !status.Slot {
-		ctl.setup.skipExisting = skip
+		s.provisioner.skipExisting = skip
 	}
 
 	return publish, err
@@ -229,11 +295,11 @@ func (s *Start) writeState(ctx context.Context, next state.State) error {
 	if next.Phase == state.Streaming && s.record.Slot == "" {
 		// Record the publication's version first. Without it, a later change of the publication would not be detected as a gap.
 		if s.record.Publication.Version.Name == "" {
-			if err := s.adoptPublication(ctx); err != nil {
+			if err := s.publication.adopt(ctx, s.sql, s.info, &s.record, &s.gap); err != nil {
 				return err
 			}
 		}
-		if err := s.lifecycle.recordFirstSlot(ctx, s.sql, s.info, s.record); err != nil {
+		if err := s.provisioner.recordFirstSlot(ctx, s.sql, s.info, s.record); err != nil {
 			return err
 		}
 	}
@@ -258,28 +324,13 @@ func (s *Start) slotGoneError() error {
 	return &postgres.ModeError{Cause: postgres.CauseSlotGone, Reason: reason, Remedy: remedy}
 }
 
-// warnStateless logs once what the relay cannot do without walrelay_state.
-func (ctl *Controller) warnStateless(why string) {
-	if ctl.warnedStateless {
-		return
-	}
-
-	ctl.warnedStateless = true
-	ctl.log.Warn("gaps cannot be detected without walrelay_state: if the slot is replaced or advanced, or the publication changes "+
-		"while no relay runs, the stream skips events without a report", "reason", why)
-
-	if ctl.mayPoll {
-		ctl.log.Warn("this relay cannot change between the WAL and polling", "reason", why)
-	}
-}
-
 // warnIfShared logs, at the first start, if an existing slot may also serve other outboxes.
 func (s *Start) warnIfShared(ctx context.Context) error {
-	if s.stored.Phase != state.Unknown || s.lifecycle.last.streamed {
+	if s.stored.Phase != state.Unknown || s.lastKnown.Streamed() {
 		return nil
 	}
 
-	warning, err := s.lifecycle.slots.CheckShared(ctx, s.sql)
+	warning, err := s.slots.CheckShared(ctx, s.sql)
 	if warning != "" {
 		s.log.Warn(warning, "remedy", slot.SharedAdvice)
 	}

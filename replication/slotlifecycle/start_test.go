@@ -39,7 +39,7 @@ func TestStartWhileLeavingKeep(t *testing.T) {
 				session, err := r.memory.Admit(ctx, r.sql, r.info)
 				must(t, err)
 				r.recordSlot(t, 0)
-				must(t, state.PhaseOf(r.outbox).Write(ctx, r.sql.PgConn(), r.info, state.State{Phase: c.phase}))
+				must(t, state.PhaseOf(r.deps.Outbox).Write(ctx, r.sql.PgConn(), r.info, state.State{Phase: c.phase}))
 				if c.moved {
 					r.server.DropSlot(slotName)
 					r.server.Noise(1 << 16)
@@ -47,7 +47,7 @@ func TestStartWhileLeavingKeep(t *testing.T) {
 					r.server.CreateSlot(slotName)
 				}
 
-				repl, err := r.connectReplication(ctx)
+				repl, err := r.provisioner.connect(ctx)
 				must(t, err)
 				defer postgres.Close(repl)
 
@@ -55,7 +55,7 @@ func TestStartWhileLeavingKeep(t *testing.T) {
 				if refused := errors.As(err, new(*postgres.FatalError)); refused != c.refused || !refused && err != nil {
 					t.Errorf("Start: %v; want a refusal: %v", err, c.refused)
 				}
-				if _, gap, err := state.SlotOf(r.outbox).Read(ctx, r.sql); err != nil || gap.Unrecovered() != c.moved {
+				if _, gap, err := state.SlotOf(r.deps.Outbox).Read(ctx, r.sql); err != nil || gap.Unrecovered() != c.moved {
 					t.Errorf("the stored gap is %+v (%v); want an unrecovered one: %v", gap, err, c.moved)
 				}
 			})

@@ -6,11 +6,13 @@ import (
 	"time"
 
 	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/delivery"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
+	"walrelay/postgres/table"
 )
 
 // Undecodable is a range of WAL at which PostgreSQL ends every stream with an error.
@@ -29,41 +31,52 @@ func (u *Undecodable) Unwrap() error {
 	return &delivery.RestartError{Reason: delivery.ReasonGap, Text: u.Err.Error()}
 }
 
+// Skipper advances the slot past undecodable WAL. It needs no lock, because one session runs at a time.
+type Skipper struct {
+	slots   *slot.Manager
+	deletes *Deletes
+	gaps    *Gaps
+	mayPoll bool
+
+	next        *Undecodable  // WAL for the next session to skip
+	publishedAt pglogrepl.LSN // an LSN from which the publication is known to include the table
+}
+
 // Skip lets the next session advance the slot past u. All earlier events must be published and settled.
-func (ctl *Controller) Skip(u *Undecodable) { ctl.undecodable = u }
+func (sk *Skipper) Skip(u *Undecodable) { sk.next = u }
 
 // PublicationStart returns an LSN from which the publication is known to include the table, or 0. Only
 // a relay that may poll is allowed to skip the WAL before it.
-func (ctl *Controller) PublicationStart() (at pglogrepl.LSN, maySkip bool) {
-	return ctl.setup.publishedAt, ctl.mayPoll
+func (sk *Skipper) PublicationStart() (at pglogrepl.LSN, maySkip bool) {
+	return sk.publishedAt, sk.mayPoll
 }
 
 // observePublication tracks the first LSN at which the publication was seen to include the table.
-func (ctl *Controller) observePublication(status slot.Status) {
+func (sk *Skipper) observePublication(status slot.Status) {
 	if !status.Publishes() {
-		ctl.setup.publishedAt = 0
-	} else if ctl.setup.publishedAt <= status.ConfirmedFlush || ctl.setup.publishedAt > status.Current {
-		ctl.setup.publishedAt = status.Current
+		sk.publishedAt = 0
+	} else if sk.publishedAt <= status.ConfirmedFlush || sk.publishedAt > status.Current {
+		sk.publishedAt = status.Current
 	}
 }
 
-// skipUndecodable advances the slot past the range at which the previous session failed, if the
-// table can supply its events.
-func (s *Start) skipUndecodable(ctx context.Context, status slot.Status) error {
-	u := s.lifecycle.undecodable
-	s.lifecycle.undecodable = nil
+// advance moves the slot past the range at which the previous session failed, if the
+// table can supply its events. It then sets gap to that range.
+func (sk *Skipper) advance(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, gap *state.Gap) error {
+	u := sk.next
+	sk.next = nil
 	if u == nil || status.ConfirmedFlush >= u.Gap.To {
 		return nil
 	}
 
-	if err := s.lifecycle.recallDeletes(ctx, s.sql); err != nil {
+	if err := sk.deletes.load(ctx, conn); err != nil {
 		return err
 	}
-	if s.lifecycle.WALOnly() {
+	if sk.deletes.WALOnly() {
 		return nil // this session fails at the same WAL, and leaves the decision to an operator
 	}
 
-	started, _, err := postgres.StartTimeAndLSN(ctx, s.sql)
+	started, _, err := postgres.StartTimeAndLSN(ctx, conn)
 	if err != nil {
 		return err
 	}
@@ -71,14 +84,14 @@ func (s *Start) skipUndecodable(ctx context.Context, status slot.Status) error {
 		return nil
 	}
 
-	s.gap, err = s.lifecycle.openGap(ctx, s.sql, s.info, u.Gap)
+	*gap, err = sk.gaps.open(ctx, conn, info, u.Gap)
 	if err != nil {
 		return err
 	}
 
-	return slot.Apply(ctx, s.sql, s.log, slot.Change{
-		Slot:      s.outbox.Names.Slot(),
-		Owner:     s.lifecycle.slots.Owner(),
+	return slot.Apply(ctx, conn, sk.slots.Log, slot.Change{
+		Slot:      sk.slots.Names.Slot(),
+		Owner:     sk.slots.Owner(),
 		AdvanceTo: u.Gap.To,
 		Reason:    u.Err.Error(),
 		Grace:     walsenderGrace,
