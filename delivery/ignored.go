@@ -7,7 +7,6 @@ import (
 	"sync"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/logonce"
@@ -19,7 +18,7 @@ import (
 // IgnoredRows counts the new rows that were not pending, and keeps retention from deleting them. It is safe for concurrent use.
 type IgnoredRows struct {
 	outbox  *table.Outbox
-	counter prometheus.Counter
+	counter *Counter
 	log     *slog.Logger
 	logged  logonce.Messages
 

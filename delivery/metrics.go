@@ -1,6 +1,10 @@
 package delivery
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
 
 // Counts holds the numbers of rows that a source has read and not yet settled.
 type Counts struct {
@@ -11,11 +15,25 @@ type Counts struct {
 
 // Metrics holds the counters that both sources share.
 type Metrics struct {
-	Received prometheus.Counter
-	Settled  prometheus.Counter
-	removed  prometheus.Counter
-	Ignored  prometheus.Counter
+	Received *Counter
+	Settled  *Counter
+	removed  *Counter
+	Ignored  *Counter
 }
+
+// Counter is a count that the relay can read, and that is also a metric. It is safe for concurrent use.
+type Counter struct{ n atomic.Int64 }
+
+// NewCounter registers a counter.
+func NewCounter(opts prometheus.CounterOpts, reg prometheus.Registerer) *Counter {
+	c := new(Counter)
+	reg.MustRegister(prometheus.NewCounterFunc(opts, func() float64 { return float64(c.Load()) }))
+	return c
+}
+
+func (c *Counter) Inc()          { c.n.Add(1) }
+func (c *Counter) Add(n float64) { c.n.Add(int64(n)) }
+func (c *Counter) Load() int64   { return c.n.Load() }
 
 // View holds the gauge values of the active source.
 type View struct {
@@ -24,19 +42,22 @@ type View struct {
 	Counts
 }
 
-// NewMetrics registers the metrics. It calls view on each scrape.
-func NewMetrics(reg prometheus.Registerer, view func() View) Metrics {
-	m := Metrics{
-		Received: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "walrelay_rows_received_total", Help: "Outbox rows read from PostgreSQL and produced to Kafka."}),
-		Settled: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "walrelay_rows_settled_total", Help: "Rows marked as published or deleted, including rows that already were."}),
-		removed: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "walrelay_rows_removed_total", Help: "Published rows that the application deleted before the relay could mark or delete them."}),
-		Ignored: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "walrelay_rows_ignored_total", Help: "New rows that were not published, because they were not pending. A lower bound while polling."}),
+// NewMetrics registers the counters.
+func NewMetrics(reg prometheus.Registerer) Metrics {
+	return Metrics{
+		Received: NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_rows_received_total", Help: "Outbox rows read from PostgreSQL and produced to Kafka."}, reg),
+		Settled: NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_rows_settled_total", Help: "Rows marked as published or deleted, including rows that already were."}, reg),
+		removed: NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_rows_removed_total", Help: "Published rows that the application deleted before the relay could mark or delete them."}, reg),
+		Ignored: NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_rows_ignored_total", Help: "New rows that were not published, because they were not pending. A lower bound while polling."}, reg),
 	}
+}
 
+// RegisterView registers the gauges. It calls view on each scrape.
+func RegisterView(reg prometheus.Registerer, view func() View) {
 	gauge := func(name, help string, value func(View) float64) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
 			v := view()
@@ -47,7 +68,7 @@ func NewMetrics(reg prometheus.Registerer, view func() View) Metrics {
 		})
 	}
 
-	reg.MustRegister(m.Received, m.Settled, m.removed, m.Ignored,
+	reg.MustRegister(
 		gauge("walrelay_rows_in_flight", "Rows produced to Kafka and not yet acknowledged.", func(v View) float64 { return float64(v.InFlight) }),
 		gauge("walrelay_bytes_in_flight", "Bytes of the rows in flight.", func(v View) float64 { return float64(v.Bytes) }),
 		gauge("walrelay_rows_unsettled", "Rows acknowledged by Kafka and not yet marked or deleted.", func(v View) float64 { return float64(v.Unsettled) }),
@@ -58,8 +79,6 @@ func NewMetrics(reg prometheus.Registerer, view func() View) Metrics {
 			Name: "walrelay_mode", Help: "1 for the active mode.", ConstLabels: prometheus.Labels{"mode": mode}},
 			func() float64 { return Bit(view().Mode == mode) }))
 	}
-
-	return m
 }
 
 // Bit converts a boolean to a gauge value.

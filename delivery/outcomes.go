@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"strings"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"walrelay/checkpoint"
 	"walrelay/internal/logonce"
 	"walrelay/postgres/settle"
@@ -17,7 +15,7 @@ type Outcomes struct {
 	Locks LockWatch
 
 	deadLetters *DeadLetters
-	removed     prometheus.Counter
+	removed     *Counter
 	log         *slog.Logger
 	logged      logonce.Messages
 }

@@ -95,7 +95,7 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 			reg := prometheus.NewRegistry()
 			log := slog.New(slog.DiscardHandler)
 			isolation := NewIsolation(test.guarantee)
-			deps := &Deps{Publisher: b, Metrics: NewMetrics(reg, func() View { return View{} }), RowLimit: 100, Log: log,
+			deps := &Deps{Publisher: b, Metrics: NewMetrics(reg), RowLimit: 100, Log: log,
 				DeadLetters: NewDeadLetters(DeadLetterOptions{Router: oneTopic{}, Registry: reg, Log: log})}
 
 			over := errors.New("a row was rejected")

@@ -5,49 +5,47 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/timing"
+	"walrelay/delivery"
+	"walrelay/internal/logonce"
 	"walrelay/sink/topicdelay"
 )
 
 const delayLogInterval = time.Minute
 
-// delays returns the lasting problems of the relay's topics.
-func (r *Relay) delays() []topicdelay.Delay {
-	delays := r.sink.Delays()
-	if r.source.member.Pooled == nil || len(delays) == 0 {
+// delayMonitor reports the lasting problems of the relay's topics.
+type delayMonitor struct {
+	deps   *delivery.Deps
+	kafka  producer
+	pooled bool
+	logged logonce.Messages
+}
+
+func (m *delayMonitor) current() []topicdelay.Delay {
+	delays := m.kafka.sink.Delays()
+	if !m.pooled || len(delays) == 0 {
 		return delays
 	}
 
 	// The other tables of a pool share the producer.
-	own := r.host.records.OverdueTopics()
-	if _, last := r.host.records.Refusals(); time.Since(last.At) < delayLogInterval {
+	own := m.kafka.records.OverdueTopics()
+	if _, last := m.kafka.records.Refusals(); time.Since(last.At) < delayLogInterval {
 		own = append(own, last.Topic)
 	}
 	return slices.DeleteFunc(delays, func(d topicdelay.Delay) bool { return !slices.Contains(own, d.Topic) })
 }
 
-func (r *Relay) monitorDelays(ctx context.Context) {
-	var loggedAt time.Time
-	for timing.Sleep(ctx, topicCheckInterval) == nil {
-		loggedAt = r.logDelays(loggedAt)
-	}
-}
-
-// logDelays warns of the delays that do not end by themselves, and returns the time of the last warning. The
-// sink and the partition monitor log the others.
-func (r *Relay) logDelays(loggedAt time.Time) time.Time {
-	if time.Since(loggedAt) < delayLogInterval {
-		return loggedAt
+// tick warns of the delays that do not end by themselves. The sink and the partition monitor log the others.
+func (m *delayMonitor) tick(context.Context) {
+	const warning = "a topic can delay the others"
+	reports := slices.DeleteFunc(topicdelay.Group(m.current()), func(r topicdelay.Report) bool {
+		return r.Cause == topicdelay.Unwritable || r.Cause == topicdelay.Series || r.Cause == topicdelay.Partition
+	})
+	if len(reports) == 0 || !m.logged.Due(warning, delayLogInterval) {
+		return
 	}
 
-	for _, report := range topicdelay.Group(r.delays()) {
-		if report.Cause == topicdelay.Unwritable || report.Cause == topicdelay.Series || report.Cause == topicdelay.Partition {
-			continue
-		}
-		r.log.Warn("a topic can delay the others", "topics", topicdelay.First(report.Topics), "error", report.String(),
-			"remedy", report.Advice(r.source.outbox.Command, r.source.deadLetters.Diversion.Enabled()))
-		loggedAt = time.Now()
+	for _, report := range reports {
+		m.deps.Log.Warn(warning, "topics", topicdelay.First(report.Topics), "error", report.String(),
+			"remedy", report.Advice(m.deps.Outbox.Command, m.deps.DeadLetters.Diversion.Enabled()))
 	}
-
-	return loggedAt
 }

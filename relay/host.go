@@ -6,38 +6,42 @@ import (
 
 	"walrelay/delivery"
 	"walrelay/polling"
-	"walrelay/postgres"
-	"walrelay/relay/monitor"
+	"walrelay/polling/pool"
+	"walrelay/sink"
 	"walrelay/sink/clusterid"
 )
 
-// host is the Host of a relay, and all else that differs between a dedicated and a pooled table. New
-// selects it.
-type host struct {
+// host runs the sessions of a table that either has its own connection and producer, or uses those of a pool's worker.
+type host interface {
 	polling.Host
-	polling polling.Hosting
+
+	// Stretch returns the time between the runs of a periodic statement. notified is whether a notification ends the wait.
+	Stretch(d time.Duration, notified bool) time.Duration
 
 	// sessionContext derives a context that a session may use for its statements.
-	sessionContext func(context.Context) (context.Context, context.CancelFunc)
+	sessionContext(context.Context) (context.Context, context.CancelFunc)
 
-	// interval returns the time between the runs of a periodic statement. notified is whether a
-	// notification ends the wait.
-	interval func(d time.Duration, notified bool) time.Duration
-
-	lockedDelay time.Duration // the least backoff after a session has met a lock
-
-	cluster  *clusterid.Watcher // of the producer
-	records  delivery.Records
-	queries  *postgres.Pool          // for periodic queries; nil if the relay opens its own connections
-	monitors []func(context.Context) // run until the relay begins to stop
-
-	run   func(ctx, abortCtx context.Context) error // runs until the last session has drained
-	close func(context.Context)                     // flushes and closes the relay's own producer
-
-	drained      func() bool             // see monitor.Progress.Drained
-	describe     func(*monitor.Snapshot) // adds what only this kind of host reports
-	reachesKafka func() bool
-
-	opensConnections bool // the relay may keep a connection besides that of its session
-	reverifies       bool // a standby repeats a verification that has succeeded
+	run(ctx, abortCtx context.Context) error // until the last session has drained
+	closeProducer(context.Context)           // flushes and closes the relay's own producer
 }
+
+// producer is a relay's access to Kafka. The tables of a pool share the sink, and each have their own records.
+type producer struct {
+	sink    *sink.Producer
+	records delivery.Records
+	cluster *clusterid.Watcher
+}
+
+// pooled is the host of a table in a pool.
+type pooled struct{ *pool.Table }
+
+func (p pooled) sessionContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	return p.BetweenTurns(ctx)
+}
+
+func (p pooled) run(ctx, abortCtx context.Context) error {
+	p.EnforceAbort(ctx, abortCtx)
+	return nil
+}
+
+func (pooled) closeProducer(context.Context) {}

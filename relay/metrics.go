@@ -4,12 +4,14 @@ import (
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
+
+	"walrelay/delivery"
 )
 
 type metrics struct {
 	sessions  *prometheus.CounterVec
-	poison    prometheus.Counter
+	changes   *prometheus.CounterVec
+	poison    *delivery.Counter
 	discarded prometheus.Counter
 }
 
@@ -21,20 +23,18 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"Routine ones include swept (reconciliation scan), asked (operator request), released (retried dead letters) and left_keep (change from keep). " +
 				"Check the log for wal_gap, subscriber (a logical replica of another relay's tables) and recurring failures.",
 		}, []string{"reason"}),
-		poison: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "walrelay_poison_events_total", Help: "Unpublishable events at which the relay halted."}),
+		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"}),
+		poison: delivery.NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_poison_events_total", Help: "Unpublishable events at which the relay halted."}, reg),
 		discarded: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_events_given_up_total", Help: "Unpublishable events that were skipped because an operator had marked their row."}),
 	}
 
-	reg.MustRegister(m.sessions, m.poison, m.discarded)
+	reg.MustRegister(m.sessions, m.changes, m.discarded)
 	return m
 }
 
-func counterValue(c prometheus.Counter) float64 {
-	var m dto.Metric
-	if c.Write(&m) != nil {
-		return 0
-	}
-	return m.GetCounter().GetValue()
+func asGauge(isSet func() bool) func() float64 {
+	return func() float64 { return delivery.Bit(isSet()) }
 }

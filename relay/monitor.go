@@ -19,7 +19,7 @@ func (r *Relay) Monitor(ctx context.Context) {
 	select {
 	case r.sampling <- struct{}{}:
 		defer func() { <-r.sampling }()
-		panics.Run(panics.WithHandler(ctx, r.source.member.OnPanic), r.monitor.Run)
+		panics.Run(panics.WithHandler(ctx, r.member.OnPanic), r.monitor.Run)
 	case <-ctx.Done():
 	}
 }

@@ -2,12 +2,15 @@ package relay
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/delivery"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
 	"walrelay/relay/admission"
@@ -18,65 +21,82 @@ const (
 	pauseLogInterval   = time.Hour
 )
 
-// waitWhilePaused subscribes to operator requests, blocks while the relay is paused, and applies
+// pause applies an operator's pauses to a session. Any goroutine may read its times, which are nil until they apply.
+type pause struct {
+	outbox  *table.Outbox
+	tables  *admission.Tables
+	host    host
+	pub     *delivery.Kafka
+	contact *delivery.WaitContact
+	log     *slog.Logger
+
+	since    atomic.Pointer[time.Time] // start of the current pause
+	endedAt  atomic.Pointer[time.Time] // when a session last stopped waiting for a pause
+	absentAt atomic.Pointer[time.Time] // when a session last found no pause
+}
+
+// active reports whether a session is waiting for the end of a pause.
+func (p *pause) active() bool { return p.since.Load() != nil }
+
+// wait subscribes to operator requests, blocks while the relay is paused, and applies
 // topic pauses. It runs under the advisory lock before anything is published. verifyLock, if set,
 // keeps the connection that holds the lock from timing out.
-func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info table.Info, verifyLock func(context.Context) error) error {
+func (p *pause) wait(ctx context.Context, conn *pgx.Conn, info table.Info, verifyLock func(context.Context) error) error {
 	if err := table.ListenForRequests(ctx, conn, info.TableOID); err != nil {
 		return err
 	}
 
 	defer func() {
-		if s.paused.Load() != nil {
-			s.pausedUntil.Store(new(time.Now()))
-			s.paused.Store(nil)
+		if p.active() {
+			p.endedAt.Store(new(time.Now()))
+			p.since.Store(nil)
 		}
 	}()
 
 	var loggedAt time.Time
 	for {
-		p, err := state.PauseOf(&s.outbox).Read(ctx, conn)
+		stored, err := state.PauseOf(p.outbox).Read(ctx, conn)
 		if err != nil {
 			return err
 		}
-		if p.Unacknowledged {
-			if err := state.PauseOf(&s.outbox).Acknowledge(ctx, conn); err != nil {
+		if stored.Unacknowledged {
+			if err := state.PauseOf(p.outbox).Acknowledge(ctx, conn); err != nil {
 				return err
 			}
 			continue // read again: a newer request may have been acknowledged unseen
 		}
 
-		if p.Since.IsZero() {
-			s.memory.WaitContact.Clear()
-			s.unpausedAt.Store(new(time.Now()))
+		if stored.Since.IsZero() {
+			p.contact.Clear()
+			p.absentAt.Store(new(time.Now()))
 			if !loggedAt.IsZero() { // the pause is gone: check that walrelay_state was not dropped
-				if err := s.tables.CheckWhilePaused(ctx, conn); err != nil {
+				if err := p.tables.CheckWhilePaused(ctx, conn); err != nil {
 					return err
 				}
 			}
 
-			s.setPausedTopics(slices.Sorted(maps.Keys(p.Topics)))
+			p.setPausedTopics(slices.Sorted(maps.Keys(stored.Topics)))
 			if !loggedAt.IsZero() {
-				s.log.Info("resumed")
-				return s.recheckAfterPause(ctx, conn, info)
+				p.log.Info("resumed")
+				return p.recheck(ctx, conn, info)
 			}
 			return nil
 		}
 
-		s.memory.WaitContact.Record()
-		s.paused.Store(new(p.Since))
+		p.contact.Record()
+		p.since.Store(new(stored.Since))
 		if time.Since(loggedAt) > pauseLogInterval {
-			s.log.Warn("paused: nothing is published until you run "+s.outbox.Command("resume"), "since", p.Since.UTC().Format(time.RFC3339))
+			p.log.Warn("paused: nothing is published until you run "+p.outbox.Command("resume"), "since", stored.Since.UTC().Format(time.RFC3339))
 			loggedAt = time.Now()
 		}
 
-		if err := s.host.Wait(ctx, s.host.interval(pauseCheckInterval, true)); err != nil {
+		if err := p.host.Wait(ctx, p.host.Stretch(pauseCheckInterval, true)); err != nil {
 			return err
 		}
-		if _, err := s.tables.Gate.Check(ctx, conn, info); err != nil {
+		if _, err := p.tables.Gate.Check(ctx, conn, info); err != nil {
 			return err
 		}
-		if err := s.tables.Settings.CheckLeader(ctx, conn, info); err != nil {
+		if err := p.tables.Settings.CheckLeader(ctx, conn, info); err != nil {
 			return err
 		}
 
@@ -88,25 +108,25 @@ func (s *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, info tabl
 	}
 }
 
-// recheckAfterPause repeats the checks of the session's start whose results can change during a pause.
-func (s *sources) recheckAfterPause(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+// recheck repeats the checks of the session's start whose results can change during a pause.
+func (p *pause) recheck(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	if err := admission.CheckColumns(info.HasSameColumns(ctx, conn)); err != nil {
 		return err
 	}
-	_, err := state.Successor{Outbox: &s.outbox, Streams: s.wal != nil}.Check(ctx, conn, info)
+	_, err := state.Successor{Outbox: p.outbox, Streams: p.tables.Streams}.Check(ctx, conn, info)
 	return err
 }
 
 // setPausedTopics replaces the paused topics. Publish reads them without a lock, so both must run
 // on the same goroutine.
-func (s *sources) setPausedTopics(topics []string) {
-	if len(topics) > 0 && !slices.Equal(topics, s.pub.Paused()) {
+func (p *pause) setPausedTopics(topics []string) {
+	if len(topics) > 0 && !slices.Equal(topics, p.pub.Paused()) {
 		effect := "rows of paused topics are stored in the dead-letter table"
-		if s.deadLetters.Buffer == nil {
+		if p.tables.DeadLetters.Buffer == nil {
 			effect = "the relay halts at the first row of a paused topic, because it does not use the dead-letter table"
 		}
-		s.log.Warn(effect, "topics", topics, "remedy", s.outbox.Command("resume --topic …"))
+		p.log.Warn(effect, "topics", topics, "remedy", p.outbox.Command("resume --topic …"))
 	}
 
-	s.pub.Pause(topics)
+	p.pub.Pause(topics)
 }

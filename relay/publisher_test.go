@@ -34,12 +34,12 @@ func TestOversizedExpansionCountsAsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer r.host.close(t.Context())
+	defer r.host.closeProducer(t.Context())
 
 	payload := `{"a":[{"` + strings.Repeat("n", 100) + `":1}` + strings.Repeat(",{}", 100) + "]}"
 	for _, aggregate := range []string{"Order", "not a topic"} { // an unroutable row does not count
 		ev := outbox.Event{AggregateType: []byte(aggregate), EventType: []byte("Created"), Payload: []byte(payload), PayloadType: pgtype.JSONOID}
-		if err := r.source.pub.Publish(&ev, 1, nil); err == nil {
+		if err := r.deps.Publisher.Publish(&ev, 1, nil); err == nil {
 			t.Fatalf("%s: the event was accepted", aggregate)
 		}
 	}

@@ -15,6 +15,9 @@ type lastSession struct {
 	aborted     bool  // RELAY_SHUTDOWN_TIMEOUT or a second signal has ended the wait
 }
 
+// errModeChanged is what a shutdown logs for a session whose successor would have run in the other mode.
+var errModeChanged = errors.New("switched between streaming and polling")
+
 const unconfirmedText = "stopped before everything in flight was confirmed: those events are redelivered after the next start"
 
 // resultOfStop is the only judge of a shutdown, which fails if it does not confirm the events that it waits for. It does not
@@ -32,29 +35,29 @@ func resultOfStop(s lastSession) error {
 }
 
 // stop returns the result of a shutdown, and logs an error that does not fail it.
-func (r *Relay) stop(s lastSession) error {
-	r.warnOfLockedRow(s)
+func (l *sessionLoop) stop(s lastSession) error {
+	l.warnOfLockedRow(s)
 	failure := resultOfStop(s)
 	switch {
 	case failure != nil, s.err == nil:
 	case delivery.IsUnconfirmed(s.err):
-		r.log.Warn("stopping: the last session has left events that can be redelivered after the next start", "error", s.err)
+		l.deps.Log.Warn("stopping: the last session has left events that can be redelivered after the next start", "error", s.err)
 	case !errors.Is(s.err, context.Canceled):
-		r.log.Info("stopping: the last session has ended with an error, but with no event in flight", "error", s.err)
+		l.deps.Log.Info("stopping: the last session has ended with an error, but with no event in flight", "error", s.err)
 	}
 	return failure
 }
 
 // warnOfLockedRow explains the duplicates that a lock causes. A stream usually leaves a locked row to the next relay without
 // any, but its stored progress cannot pass a dead letter that waits for that row.
-func (r *Relay) warnOfLockedRow(s lastSession) {
-	locked := r.source.memory.Outcomes.Locks.Current()
-	if locked == nil || r.source.guarantee.Transactional() {
+func (l *sessionLoop) warnOfLockedRow(s lastSession) {
+	locked := l.memory.Outcomes.Locks.Current()
+	if locked == nil || l.deps.Guarantee.Transactional() {
 		return
 	}
 
-	if _, unwritten := r.source.deadLetters.Buffer.Counts(); unwritten > 0 || delivery.IsUnconfirmed(s.err) {
-		r.log.Warn("stopping while a row is locked: the next relay can send duplicates of the events since then", "row", locked.Row.ID(),
-			"remedy", "end the transaction that "+r.source.outbox.Command("doctor")+" names")
+	if _, unwritten := l.deps.DeadLetters.Buffer.Counts(); unwritten > 0 || delivery.IsUnconfirmed(s.err) {
+		l.deps.Log.Warn("stopping while a row is locked: the next relay can send duplicates of the events since then", "row", locked.Row.ID(),
+			"remedy", "end the transaction that "+l.deps.Outbox.Command("doctor")+" names")
 	}
 }

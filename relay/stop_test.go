@@ -31,8 +31,8 @@ func TestStop(t *testing.T) {
 		"aborted after a session's wait": {lastSession{errors.Join(io.EOF, unconfirmed(context.Canceled)), false, true}, true, ""},
 	} {
 		var log strings.Builder
-		r := &Relay{log: slog.New(slog.NewTextHandler(&log, nil)), source: &sources{memory: &delivery.Memory{Outcomes: new(delivery.Outcomes)}}}
-		if err := r.stop(c.session); (err != nil) != c.fails {
+		l := &sessionLoop{deps: &delivery.Deps{Log: slog.New(slog.NewTextHandler(&log, nil))}, memory: &delivery.Memory{Outcomes: new(delivery.Outcomes)}}
+		if err := l.stop(c.session); (err != nil) != c.fails {
 			t.Errorf("%s: the result is %v", name, err)
 		}
 		if got := log.String(); (got == "") != (c.logs == "") || !strings.Contains(got, c.logs) || got != "" && !strings.Contains(got, c.session.err.Error()) {

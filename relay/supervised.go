@@ -6,15 +6,15 @@ type Supervised struct{ *Relay }
 // ReachesKafka reports whether Kafka responded when the relay last contacted it. It is also
 // false for a leader that has lost some of the brokers, and for an unassigned relay that has not
 // reached all of them yet.
-func (s Supervised) ReachesKafka() bool { return s.host.reachesKafka() }
+func (s Supervised) ReachesKafka() bool { return s.yielder.reachesKafka() }
 
 // Verification reports whether the relay has checked its table and privileges, by publishing or as a
 // standby, and returns the problem that it found.
 func (s Supervised) Verification() (done bool, problem error) {
-	if why := s.source.tables.Settings.Waiting(); why != nil {
+	if why := s.gates.settings.Waiting(); why != nil {
 		return true, why
 	}
-	if err := s.source.fitness.err(); err != errUnverified {
+	if err := s.fitness.err(); err != errUnverified {
 		return true, err
 	}
 	return false, nil
@@ -22,10 +22,4 @@ func (s Supervised) Verification() (done bool, problem error) {
 
 // CanPublish reports whether the relay should be given work, or keep it: it reaches Kafka, it can
 // connect to PostgreSQL, it does not wait for its settings, and as a standby it has verified its table and privileges.
-func (s Supervised) CanPublish() bool {
-	src := s.source
-	if src.tables.Settings.Waiting() != nil {
-		return false
-	}
-	return s.ReachesKafka() && !src.fitness.disconnected.Load() && (!src.view().Standby || src.fitness.err() == nil)
-}
+func (s Supervised) CanPublish() bool { return s.ReachesKafka() && s.fitness.canPublish() }

@@ -8,8 +8,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/timing"
+	"walrelay/delivery"
 	"walrelay/postgres/deadletter"
+	"walrelay/router"
+	"walrelay/sink"
 	"walrelay/sink/topicdelay"
 )
 
@@ -28,7 +30,13 @@ const (
 // topicMonitor requests a retry of the dead letters that wait for a missing topic or ACL, once it
 // appears. It runs on the leader, and does no I/O unless there are dead letters.
 type topicMonitor struct {
-	sources  *sources
+	deps     *delivery.Deps
+	activity *activity
+	sink     *sink.Producer
+	routes   *router.Router
+	queries  queries
+	patient  queries // for a request, which notifies, so that its commit may have to wait for those of the application
+
 	awaited  []string      // topics with such dead letters
 	readAt   deadLetterKey // when awaited was last known to be complete
 	nextRead time.Time
@@ -47,35 +55,22 @@ type topicRetry struct {
 	delay time.Duration
 }
 
-func (s *sources) monitorTopics(ctx context.Context) {
-	t := s.newTopicMonitor()
-	for timing.Sleep(ctx, topicCheckInterval) == nil {
-		t.tick(ctx)
-	}
-}
-
-func (s *sources) newTopicMonitor() *topicMonitor {
-	return &topicMonitor{sources: s, retries: make(map[string]topicRetry)}
-}
-
 func (t *topicMonitor) tick(ctx context.Context) {
-	src := t.sources
-	if !src.isLeader() || src.deadLetters.Rows() == 0 {
+	if !t.activity.isLeader() || t.deps.DeadLetters.Rows() == 0 {
 		return
 	}
 
 	if err := t.check(ctx); err != nil { // the sink and the session report connection failures
-		src.log.Debug("could not check the topics of dead letters", "error", err)
+		t.deps.Log.Debug("could not check the topics of dead letters", "error", err)
 	}
 }
 
 func (t *topicMonitor) check(ctx context.Context) error {
-	src := t.sources
 	if err := t.readAwaited(ctx); err != nil {
 		return err
 	}
 
-	writable, err := src.producer.WritableTopics(ctx, t.awaited)
+	writable, err := t.sink.WritableTopics(ctx, t.awaited)
 	if err != nil {
 		return err
 	}
@@ -86,28 +81,26 @@ func (t *topicMonitor) check(ctx context.Context) error {
 		return nil
 	}
 
-	// The request notifies, so its commit may have to wait for those of the application.
-	return src.borrow(ctx, src.member.Queries, func(conn *pgx.Conn) error { return t.retry(ctx, conn, writable) })
+	return t.patient.withConn(ctx, func(conn *pgx.Conn) error { return t.retry(ctx, conn, writable) })
 }
 
 // readAwaited updates awaited if it may be outdated.
 func (t *topicMonitor) readAwaited(ctx context.Context) error {
-	src := t.sources
-	key := deadLetterKey{src.phaseSince(), src.deadLetters.PoisonTotal()}
+	key := deadLetterKey{t.activity.phaseSince(), t.deps.DeadLetters.PoisonTotal()}
 	if key == t.readAt || time.Now().Before(t.nextRead) {
 		return nil
 	}
 
-	_, unwritten := src.deadLetters.Buffer.Counts()
-	err := src.withConn(ctx, func(conn *pgx.Conn) (err error) {
+	_, unwritten := t.deps.DeadLetters.Buffer.Counts()
+	err := t.queries.withConn(ctx, func(conn *pgx.Conn) (err error) {
 		began := time.Now()
-		t.awaited, err = deadletter.For(&src.outbox).AwaitedTopics(ctx, conn)
+		t.awaited, err = deadletter.For(t.deps.Outbox).AwaitedTopics(ctx, conn)
 		t.nextRead = began.Add(min(awaitedBackoff*time.Since(began), minTopicRetryDelay))
 		return err
 	})
 
 	// Checking a topic can create it, and a dead letter may be older than ROUTER_TOPIC_ALLOW.
-	t.awaited = slices.DeleteFunc(t.awaited, func(topic string) bool { return !src.routes.Allows(topic) })
+	t.awaited = slices.DeleteFunc(t.awaited, func(topic string) bool { return !t.routes.Allows(topic) })
 	if err == nil && unwritten == 0 {
 		t.readAt = key
 	}
@@ -116,7 +109,7 @@ func (t *topicMonitor) readAwaited(ctx context.Context) error {
 }
 
 func (t *topicMonitor) retry(ctx context.Context, conn *pgx.Conn, topics []string) error {
-	rows, err := deadletter.For(&t.sources.outbox).RetryTopics(ctx, conn, topics)
+	rows, err := deadletter.For(t.deps.Outbox).RetryTopics(ctx, conn, topics)
 	if err != nil {
 		return err
 	}
@@ -130,6 +123,25 @@ func (t *topicMonitor) retry(ctx context.Context, conn *pgx.Conn, topics []strin
 		t.retries[topic] = topicRetry{time.Now(), min(max(2*t.retries[topic].delay, minTopicRetryDelay), maxTopicRetryDelay)}
 	}
 
-	t.sources.log.Info("retrying dead letters because their topics are writable", "topics", topicdelay.First(topics), "topic_count", len(topics), "rows", rows)
+	t.deps.Log.Info("retrying dead letters because their topics are writable", "topics", topicdelay.First(topics), "topic_count", len(topics), "rows", rows)
 	return nil
+}
+
+// watchDeadLetters returns a function that reports whether dead letters may have been written since
+// its last call. Every new session counts, even without open dead letters: those that it has just
+// published or discarded may have no copy yet.
+func watchDeadLetters(a *activity, deadLetters *delivery.DeadLetters) func() bool {
+	type state struct {
+		session time.Time
+		rows    int
+	}
+	var seen state
+	return func() bool {
+		now := state{a.phaseSince(), deadLetters.Rows()}
+		changed := now != seen
+		if _, unwritten := deadLetters.Buffer.Counts(); unwritten == 0 {
+			seen = now
+		}
+		return changed
+	}
 }

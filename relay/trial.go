@@ -2,11 +2,13 @@ package relay
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 	"walrelay/postgres/state"
 )
 
@@ -15,36 +17,44 @@ const (
 	lastRenewalLimit = 2 * time.Second // for which a renewal can delay a shutdown; a streaming relay tries twice
 )
 
-// renewTrial ends the state.Trial once the relay has published, and until then renews it if that is due.
-func (s *sources) renewTrial(ctx context.Context) {
-	published := counterValue(s.deps.Metrics.Settled) > 0 || s.outbox.AfterPublish == checkpoint.Keep // keep settles nothing
-	due := published || time.Since(time.Unix(s.resume.trialRenewed.Load(), 0)) > trialInterval
-	if !due || !s.tables.InTrial.Load() {
+// trial keeps the state.Trial of a first start current. It is safe for concurrent use.
+type trial struct {
+	deps      *delivery.Deps
+	queries   queries
+	open      *atomic.Bool // admission.Tables.InTrial
+	renewedAt atomic.Int64 // Unix seconds
+}
+
+// update ends the state.Trial once the relay has published, and until then renews it if that is due.
+func (t *trial) update(ctx context.Context) {
+	published := t.deps.Metrics.Settled.Load() > 0 || t.deps.Outbox.AfterPublish == checkpoint.Keep // keep settles nothing
+	due := published || time.Since(time.Unix(t.renewedAt.Load(), 0)) > trialInterval
+	if !due || !t.open.Load() {
 		return
 	}
 
-	err := s.withConn(ctx, func(conn *pgx.Conn) error {
+	err := t.queries.withConn(ctx, func(conn *pgx.Conn) error {
 		if published {
-			err := state.TrialOf(&s.outbox).End(ctx, conn)
-			s.tables.InTrial.Store(err != nil)
+			err := state.TrialOf(t.deps.Outbox).End(ctx, conn)
+			t.open.Store(err != nil)
 			return err
 		}
 
-		open, err := state.TrialOf(&s.outbox).Renew(ctx, conn)
-		s.tables.InTrial.Store(open || err != nil)
+		open, err := state.TrialOf(t.deps.Outbox).Renew(ctx, conn)
+		t.open.Store(open || err != nil)
 		return err
 	})
 	if err != nil { // the session reports connection failures
-		s.log.Debug("cannot record the progress of the first start", "error", err)
+		t.deps.Log.Debug("cannot record the progress of the first start", "error", err)
 		return
 	}
-	s.resume.trialRenewed.Store(time.Now().Unix())
+	t.renewedAt.Store(time.Now().Unix())
 }
 
-// renewTrialBeforeStop is renewTrial with a short timeout, which includes the time to connect.
-func (s *sources) renewTrialBeforeStop(ctx context.Context) {
+// updateBeforeStop is update with a short timeout, which includes the time to connect.
+func (t *trial) updateBeforeStop(ctx context.Context) {
 	ctx, done := context.WithTimeout(ctx, lastRenewalLimit)
 	defer done()
 
-	s.renewTrial(ctx)
+	t.update(ctx)
 }

@@ -5,14 +5,18 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/delivery"
 	"walrelay/internal/timing"
+	"walrelay/polling"
 	"walrelay/postgres"
 	"walrelay/postgres/table"
+	"walrelay/replication/slotlifecycle"
 )
 
 // A poll never sees a row that the application deletes in the inserting transaction. A relay that has fallen back to
@@ -86,50 +90,59 @@ func (b *insertBalance) unseen(rows, pending int64) int64 {
 	return min(b.deleted, b.suspected-rows, b.suspected-b.accounted-pending)
 }
 
-// unseenRows is a loss that watchUnseen has found.
+// unseenRows is a loss that unseenWatch has found.
 type unseenRows struct {
 	rows int64
 	at   time.Time
 }
 
-// watchUnseen runs next to a polling session, until ctx is cancelled.
-func (s *sources) watchUnseen(ctx context.Context) error {
-	own := postgres.NewPool(s.outbox.Database, 1)
+// unseenWatch looks for rows that a fallback to polling misses. Any goroutine may call err.
+type unseenWatch struct {
+	deps      *delivery.Deps
+	active    *activeMode
+	poll      *polling.Source
+	lifecycle *slotlifecycle.Controller
+	shared    *postgres.Pool // if nil, run opens a connection
+	last      atomic.Pointer[unseenRows]
+}
+
+// run runs next to a polling session, until ctx is cancelled.
+func (u *unseenWatch) run(ctx context.Context) error {
+	own := postgres.NewPool(u.deps.Outbox.Database, 1)
 	defer own.CloseIdle()
 
 	var balance insertBalance
 	for wait := time.Duration(0); timing.Sleep(ctx, wait) == nil; {
-		info := s.poll.State().Table()
-		if info == nil || !s.isLeader() || s.current().why == nil {
+		info := u.poll.State().Table()
+		if info == nil || u.active.get().why == nil {
 			balance = insertBalance{}
 			wait = fitnessInterval
 			continue
 		}
-		if info.MarkMovesRows || (s.outbox.AfterPublish == checkpoint.Delete && !s.outbox.Shard.Whole()) {
+		if info.MarkMovesRows || (u.deps.Outbox.AfterPublish == checkpoint.Delete && !u.deps.Outbox.Shard.Whole()) {
 			return nil // the statistics cannot tell the work of the relays from that of the application
 		}
-		if info.Definition.PublicationFilter != "" || s.outbox.Pending != "" {
+		if info.Definition.PublicationFilter != "" || u.deps.Outbox.Pending != "" {
 			return nil // the deleted rows may have been no events
 		}
 
-		err := cmp.Or(s.host.queries, own).With(ctx, func(conn *pgx.Conn) (err error) {
-			wait, err = s.checkUnseen(ctx, conn, *info, &balance)
+		err := cmp.Or(u.shared, own).With(ctx, func(conn *pgx.Conn) (err error) {
+			wait, err = u.check(ctx, conn, *info, &balance)
 			return err
 		})
 		if err != nil && ctx.Err() == nil {
-			s.log.Debug("cannot check whether polling misses deleted rows", "error", err)
+			u.deps.Log.Debug("cannot check whether polling misses deleted rows", "error", err)
 			wait = max(wait, unseenInterval)
 		}
 	}
 	return nil
 }
 
-// checkUnseen takes one sample, and returns the time until the next.
-func (s *sources) checkUnseen(ctx context.Context, conn *pgx.Conn, info table.Info, balance *insertBalance) (time.Duration, error) {
-	settled := func() int64 { return int64(counterValue(s.deps.Metrics.Settled)) }
-	writes, err := s.outbox.ReadWrites(ctx, conn, info)
-	relayDeletes := s.outbox.AfterPublish == checkpoint.Delete
-	if err != nil || !balance.add(time.Now(), writes, settled(), relayDeletes) {
+// check takes one sample, and returns the time until the next.
+func (u *unseenWatch) check(ctx context.Context, conn *pgx.Conn, info table.Info, balance *insertBalance) (time.Duration, error) {
+	writes, err := u.deps.Outbox.ReadWrites(ctx, conn, info)
+	relayDeletes := u.deps.Outbox.AfterPublish == checkpoint.Delete
+	if err != nil || !balance.add(time.Now(), writes, u.deps.Metrics.Settled.Load(), relayDeletes) {
 		return unseenInterval, err
 	}
 	if info.Version < 150000 && (relayDeletes || !writes.MostlyUnmarked()) {
@@ -138,32 +151,34 @@ func (s *sources) checkUnseen(ctx context.Context, conn *pgx.Conn, info table.In
 
 	suspect := *balance
 	*balance = insertBalance{}
-	rows, pending, err := countWrittenSince(ctx, conn, &s.outbox, info, suspect.first.NextXID)
-	suspect.accounted = max(suspect.accounted, settled()-suspect.settled)
+	rows, pending, err := countWrittenSince(ctx, conn, u.deps.Outbox, info, suspect.first.NextXID)
+	suspect.accounted = max(suspect.accounted, u.deps.Metrics.Settled.Load()-suspect.settled)
 	lost := suspect.unseen(rows, pending)
 	if err != nil || lost <= 0 {
 		return time.Minute, err // the count is too costly to repeat soon
 	}
 
-	s.lifecycle.ObserveDeletes(true)
-	reported := s.unseenError() != nil
-	s.unseen.Store(&unseenRows{rows: lost, at: time.Now()})
+	u.lifecycle.ObserveDeletes(true)
+	reported := u.missesRows()
+	u.last.Store(&unseenRows{rows: lost, at: time.Now()})
 	if !reported {
-		s.log.Error("polling misses events, so the relay is not ready", "error", s.unseenError())
+		u.deps.Log.Error("polling misses events, so the relay is not ready", "error", u.err())
 	}
 	return unseenInterval, nil
 }
 
-// unseenError returns an error if the relay polls as a fallback, and has recently missed events.
-func (s *sources) unseenError() error {
-	last := s.unseen.Load()
-	why := s.current().why
+// err returns an error if the relay polls as a fallback, and has recently missed events.
+func (u *unseenWatch) err() error {
+	last := u.last.Load()
+	why := u.active.get().why
 	if last == nil || why == nil || time.Since(last.at) > unseenNotice {
 		return nil
 	}
 	return fmt.Errorf("the application deletes rows before a poll reads them (at least %d), and those events are lost unless a slot holds them; "+
 		"the relay cannot stream, because %w", last.rows, why)
 }
+
+func (u *unseenWatch) missesRows() bool { return u.err() != nil }
 
 // countWrittenSince counts the rows that transaction xid or a later one has written, and those of them that are
 // pending. It reads the whole table, with a short timeout.

@@ -2,6 +2,7 @@ package relay
 
 import (
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"sync/atomic"
 	"time"
@@ -12,6 +13,10 @@ import (
 	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/leader"
+	"walrelay/postgres/table"
+	"walrelay/relay/admission"
+	"walrelay/relay/control"
+	"walrelay/sink"
 )
 
 // A leader that cannot reach Kafka yields to a standby that can:
@@ -35,112 +40,113 @@ const (
 
 var errYielded = &delivery.RestartError{Reason: delivery.ReasonYielded, Text: "Kafka is unreachable from this relay: yielded to a standby that can reach it"}
 
-// yieldState connects the supervisor with monitorKafka.
-type yieldState struct {
-	cutOff      atomic.Bool                        // this leader has failed to reach some broker for yieldAfter
-	kafkaFailed atomic.Bool                        // Relay.failed is an error from Kafka
-	requested   atomic.Bool                        // this standby has seen a request since its last probe
-	reachesAll  atomic.Bool                        // every broker responded to this standby's last probe
-	interrupt   atomic.Pointer[context.CancelFunc] // ends the current session and its drain
+// yielder ends the loop's term if a standby should take over, and makes a standby's offer. It is safe for concurrent use.
+type yielder struct {
+	outbox   *table.Outbox
+	member   *control.Options
+	sink     *sink.Producer
+	activity *activity
+	fitness  *fitness
+	sharding *admission.Gate
+	failures *failureLog
+	log      *slog.Logger
+
+	cutOff     atomic.Bool                        // this leader has failed to reach some broker for yieldAfter
+	requested  atomic.Bool                        // this standby has seen a request since its last probe
+	reachesAll atomic.Bool                        // every broker responded to this standby's last probe
+	interrupt  atomic.Pointer[context.CancelFunc] // ends the current session and its drain
+}
+
+// reachesKafka implements Supervised.ReachesKafka.
+func (y *yielder) reachesKafka() bool {
+	if y.sink.Reachable() != nil {
+		return false
+	}
+	if t := y.member.Pooled; t != nil {
+		return t.Pool().CanPublish()
+	}
+	return !y.cutOff.Load() && (y.reachesAll.Load() || !y.member.Unassigned())
 }
 
 // onRequest reports whether this standby offers to take over.
-func (r *Relay) onRequest() bool {
-	r.yield.requested.Store(true)
-	return r.yield.reachesAll.Load() && Supervised{r}.CanPublish()
+func (y *yielder) onRequest() bool {
+	y.requested.Store(true)
+	return y.reachesAll.Load() && y.reachesKafka() && y.fitness.canPublish()
 }
 
 // beginTerm returns a context that is cancelled if the relay yields before the next call.
-func (y *yieldState) beginTerm() context.Context {
+func (y *yielder) beginTerm() context.Context {
 	term, interrupt := context.WithCancel(context.Background())
 	y.interrupt.Store(&interrupt)
 	return term
 }
 
-// session runs one session, and aborts it if term ends.
-func (r *Relay) session(term, stopCtx, abortCtx context.Context) error {
-	stopCtx, stop := r.host.sessionContext(stopCtx)
-	defer stop()
-
-	abortCtx, abort := r.host.sessionContext(abortCtx)
-	defer abort()
-	defer context.AfterFunc(term, func() { abort(); stop() })()
-
-	err := r.source.Session(stopCtx, abortCtx)
-	r.source.fitness.sessionEnded(err)
-	return err
-}
-
 // awaitSuccessor leaves the lock to the standbys for a while. The jitter keeps two relays without
 // Kafka from always beating a third to it. It returns false if ctx is cancelled first.
-func (r *Relay) awaitSuccessor(ctx context.Context) bool {
-	r.report(errYielded)
+func awaitSuccessor(ctx context.Context) bool {
 	return timing.Sleep(ctx, yieldPause+rand.N(time.Second)) == nil
 }
 
-// monitorKafka probes the brokers until ctx ends, for yielding and for the assignment to replicas. It
+// run probes the brokers until ctx ends, for yielding and for the assignment to replicas. It
 // contacts neither server while the relay is assigned and all relays are healthy.
-func (r *Relay) monitorKafka(ctx context.Context) {
+func (y *yielder) run(ctx context.Context) {
 	interval := yieldInterval
-	if r.source.member.Unassigned() {
+	if y.member.Unassigned() {
 		interval = 0 // it is no candidate before the first probe
 	}
 
 	for timing.Sleep(ctx, interval) == nil {
-		unassigned := r.source.member.Unassigned()
-		requested := r.yield.requested.Swap(false)
+		unassigned := y.member.Unassigned()
+		requested := y.requested.Swap(false)
 
 		// Every broker must respond to an unassigned relay once, or a replica that lost its work because it
 		// reaches only some would get it straight back.
-		if !unassigned || !r.yield.reachesAll.Load() {
-			r.yield.reachesAll.Store((unassigned || requested) && r.probeKafka(ctx) == nil)
+		if !unassigned || !y.reachesAll.Load() {
+			y.reachesAll.Store((unassigned || requested) && y.probeKafka(ctx) == nil)
 		}
 
 		interval = yieldInterval
-		switch standby := r.source.view().Standby; {
+		switch standby := y.activity.isStandby(); {
 		case unassigned:
 			interval = unassignedInterval
-			r.sink.Probe(ctx)
-		case standby && r.sink.Reachable() != nil:
-			r.sink.Probe(ctx) // a response makes a former leader ready again
-		case !standby && r.kafkaSuspect():
-			r.requestTakeover(ctx)
+			y.sink.Probe(ctx)
+		case standby && y.sink.Reachable() != nil:
+			y.sink.Probe(ctx) // a response makes a former leader ready again
+		case !standby && y.kafkaSuspect():
+			y.requestTakeover(ctx)
 		}
 	}
 }
 
 // kafkaSuspect reports whether there is a reason to probe the brokers.
-func (r *Relay) kafkaSuspect() bool {
-	if f := r.failed.Load(); f != nil && r.yield.kafkaFailed.Load() && time.Since(f.At) < yieldAfter {
-		return true
-	}
-	return r.sink.Reachable() != nil || r.sink.Oldest() >= probeTimeout || r.sink.CreateUnanswered()
+func (y *yielder) kafkaSuspect() bool {
+	return y.failures.kafkaFailedWithin(yieldAfter) || y.sink.Reachable() != nil || y.sink.Oldest() >= probeTimeout || y.sink.CreateUnanswered()
 }
 
-func (r *Relay) probeKafka(ctx context.Context) error {
+func (y *yielder) probeKafka(ctx context.Context) error {
 	ctx, done := context.WithTimeout(ctx, probeTimeout)
 	defer done()
-	return r.sink.CheckBrokers(ctx)
+	return y.sink.CheckBrokers(ctx)
 }
 
 // requestTakeover returns once Kafka is reachable or the relay is no longer the leader.
-func (r *Relay) requestTakeover(ctx context.Context) {
-	request := postgres.NewPool(r.source.outbox.Database, 1)
+func (y *yielder) requestTakeover(ctx context.Context) {
+	request := postgres.NewPool(y.outbox.Database, 1)
 	defer request.CloseIdle()
-	defer r.yield.cutOff.Store(false)
+	defer y.cutOff.Store(false)
 
 	for began := time.Now(); ; {
-		r.yield.cutOff.Store(time.Since(began) >= yieldAfter)
+		y.cutOff.Store(time.Since(began) >= yieldAfter)
 
 		// A supervisor that assigns relays moves them itself, according to ReachesKafka.
-		offered := r.yield.cutOff.Load() && r.source.member.Assigned == nil && r.source.isOffered(ctx, request)
-		err := r.probeKafka(ctx)
-		if err == nil || ctx.Err() != nil || r.source.view().Standby {
+		offered := y.cutOff.Load() && y.member.Assigned == nil && y.isOffered(ctx, request)
+		err := y.probeKafka(ctx)
+		if err == nil || ctx.Err() != nil || y.activity.isStandby() {
 			return
 		}
 
-		if interrupt := r.yield.interrupt.Load(); offered && interrupt != nil {
-			r.log.Warn("yielding to a standby that can reach kafka", "error", err, "remedy", "check the network between this relay and the brokers")
+		if interrupt := y.interrupt.Load(); offered && interrupt != nil {
+			y.log.Warn("yielding to a standby that can reach kafka", "error", err, "remedy", "check the network between this relay and the brokers")
 			(*interrupt)()
 			return
 		}
@@ -153,19 +159,19 @@ func (r *Relay) requestTakeover(ctx context.Context) {
 
 // isOffered holds the request and reports whether a standby has answered it. PostgreSQL errors
 // count as no answer; the session reports them.
-func (s *sources) isOffered(ctx context.Context, request *postgres.Pool) (offered bool) {
+func (y *yielder) isOffered(ctx context.Context, request *postgres.Pool) (offered bool) {
 	ctx, done := context.WithTimeout(ctx, probeTimeout)
 	defer done()
 
 	_ = request.With(ctx, func(conn *pgx.Conn) error {
-		info, err := s.outbox.Describe(ctx, conn)
+		info, err := y.outbox.Describe(ctx, conn)
 		if err != nil {
 			return err
 		}
-		if closed, _ := s.tables.Gate.Closed(); closed {
+		if closed, _ := y.sharding.Closed(); closed {
 			return nil
 		}
-		offered, err = leader.New(conn.PgConn(), info.TableOID, s.outbox.Shard).RequestTakeover(ctx)
+		offered, err = leader.New(conn.PgConn(), info.TableOID, y.outbox.Shard).RequestTakeover(ctx)
 		return err
 	})
 	return offered

@@ -10,11 +10,12 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/delivery"
+	"walrelay/postgres/deadletter"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/table"
 )
 
-// Options are what the checks know about a relay. They do not change.
+// Options are what the checks know about a relay.
 type Options struct {
 	Outbox      *table.Outbox
 	Slots       *slot.Manager
@@ -25,19 +26,32 @@ type Options struct {
 	Discovered  bool // the table is one of OUTBOX_TABLES
 	Partitioner Partitioner
 	Memory      *Memory
-	Relay       Relay
+	Cluster     Cluster
 	Log         *slog.Logger
+
+	Polls        func() bool // polling is the active mode
+	PausedTopics func() []string
 }
 
-// Relay is the state of a relay that changes while it runs.
-type Relay interface {
-	Polls() bool
-	PausedTopics() []string
-	IsStandby() bool
-	// Cluster returns the id of the Kafka cluster, or "". Succeed reports the id that the last leader had stored, and the present one.
-	Cluster() string
-	Succeed(last, stored string)
-	VerifyDeadLetters(context.Context, *pgx.Conn, table.Info) error
-	// ShardCountChanged makes the relay forget what it has published.
-	ShardCountChanged()
+// Cluster is the relay's Kafka cluster.
+type Cluster interface {
+	ID() string                  // "" if it is unknown
+	Succeed(last, stored string) // reports the id that the last leader had stored, and the one that walrelay_state has now
+}
+
+// VerifyDeadLetters checks that no dead letters wait in a table that this relay would not use.
+func (o *Options) VerifyDeadLetters(ctx context.Context, conn *pgx.Conn, info table.Info) (err error) {
+	why := ""
+	if o.DeadLetters.Buffer != nil {
+		_, why, err = deadletter.For(o.Outbox).ReadSchema(ctx, conn, info)
+		if err != nil {
+			return err
+		}
+		if why == "" {
+			return nil
+		}
+	}
+
+	_, err = deadletter.For(o.Outbox).CheckUnused(ctx, conn, why)
+	return err
 }

@@ -53,7 +53,7 @@ func (t *Tables) beginStart(ctx context.Context, conn *pgx.Conn, info table.Info
 	t.InTrial.Store(trial.Open && !trial.Keep && !t.abandoned)
 
 	keeps := t.Outbox.AfterPublish == checkpoint.Keep
-	streamsAtOnce := !t.Relay.Polls() && (t.known.Slot || keeps)
+	streamsAtOnce := !t.Polls() && (t.known.Slot || keeps)
 	if !t.Gate.unstored || (!streamsAtOnce && !trial.Keep) {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (t *Tables) FinishStart(ctx context.Context, conn *pgx.Conn, info table.Inf
 	if errors.As(err, new(KafkaError)) {
 		err = fmt.Errorf("%w%s", err, t.slotAdvice())
 	}
-	if err == nil || t.Relay.Polls() || !t.InTrial.Load() || t.trial.Waited {
+	if err == nil || t.Polls() || !t.InTrial.Load() || t.trial.Waited {
 		return err
 	}
 
@@ -176,7 +176,7 @@ func (t *Tables) hasWaited() bool {
 
 // slotAdvice is for a first start that cannot continue. It is empty if the session has no slot.
 func (t *Tables) slotAdvice() string {
-	if t.Relay.Polls() {
+	if t.Polls() {
 		return ""
 	}
 	return fmt.Sprintf(" (replication slot %s already exists and retains WAL: if you abandon this start, stop the relay and run %s)",
@@ -200,7 +200,7 @@ func (t *Tables) finishChecks(ctx context.Context, conn *pgx.Conn, info table.In
 
 	if t.Gate.unstored {
 		err := t.Settings.checkFirstStart(ctx, conn, info, t.slotAdvice())
-		needsSlot := t.Outbox.AfterPublish == checkpoint.Keep && t.Relay.Polls() // logical messages and deleted rows are lost until it exists
+		needsSlot := t.Outbox.AfterPublish == checkpoint.Keep && t.Polls() // logical messages and deleted rows are lost until it exists
 		if needsSlot && errors.As(err, new(KafkaError)) {
 			t.Log.Info("the partitioner was not compared with the existing records", "error", err)
 		} else if err != nil {

@@ -98,7 +98,7 @@ func (g *SettingsGate) Waiting() *WaitError { return g.waiting.Load() }
 // have lost the lock by stepping down for walrelay accept.
 func (g *SettingsGate) Outdated() bool {
 	checked := g.checked.Load()
-	return g.Memory.admitted.Load() || checked != nil && *checked != g.Relay.Cluster()
+	return g.Memory.admitted.Load() || checked != nil && *checked != g.Cluster.ID()
 }
 
 // admit decides for a session that holds the advisory lock.
@@ -112,7 +112,7 @@ func (g *SettingsGate) admit(ctx context.Context, conn *pgx.Conn, last state.Rec
 	g.Memory.mu.Lock()
 	defer g.Memory.mu.Unlock()
 	g.Memory.admitted.Store(true)
-	g.candidate.Cluster = g.Relay.Cluster()
+	g.candidate.Cluster = g.Cluster.ID()
 	return g.decideLocked(&g.candidate, last, false)
 }
 
@@ -126,7 +126,7 @@ func (g *SettingsGate) CheckLeader(ctx context.Context, conn *pgx.Conn, info tab
 }
 
 // CheckStandby decides for a relay without the advisory lock. It returns a *WaitError if the relay must wait.
-func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info table.Info) error {
+func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info table.Info, isStandby func() bool) error {
 	last, found, err := readStored(ctx, conn, g.Outbox, info)
 	if err != nil {
 		return err
@@ -137,7 +137,7 @@ func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info ta
 		return err
 	}
 
-	c.Cluster = g.Relay.Cluster()
+	c.Cluster = g.Cluster.ID()
 	led := false
 	if last.Routing.Cluster != "" && c.Cluster != last.Routing.Cluster {
 		led, err = leader.IsLed(ctx, conn, info.TableOID, g.Outbox.Shard)
@@ -148,7 +148,7 @@ func (g *SettingsGate) CheckStandby(ctx context.Context, conn *pgx.Conn, info ta
 
 	g.Memory.mu.Lock()
 	defer g.Memory.mu.Unlock()
-	if !g.Relay.IsStandby() { // a session has decided meanwhile, and the leader may be this relay
+	if !isStandby() { // a session has decided meanwhile, and the leader may be this relay
 		return nil
 	}
 

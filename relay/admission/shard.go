@@ -111,7 +111,7 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 
 	// A session refuses other id columns only later. If it had stored their variables, the previous settings would then wait.
 	if !stored.IsZero() && !maps.Equal(current.Current.Variables, stored.Current.Variables) {
-		if err := g.Relay.VerifyDeadLetters(ctx, conn, info); err != nil {
+		if err := g.VerifyDeadLetters(ctx, conn, info); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (g *Gate) recordSettings(ctx context.Context, conn *pgx.Conn, info table.In
 	if err == nil {
 		cluster = current.Routing.Cluster
 	}
-	g.Relay.Succeed(stored.Routing.Cluster, cluster)
+	g.Cluster.Succeed(stored.Routing.Cluster, cluster)
 
 	switch {
 	case postgres.IsPermissionDenied(err): // the session reports missing privileges
@@ -264,17 +264,17 @@ func (g *Gate) checkRecord(ctx context.Context, conn *pgx.Conn, info table.Info,
 	return sharding, &ClosedError{}
 }
 
-// wait blocks until the sharding record allows the relay to publish.
-func (g *Gate) Wait(ctx context.Context, closed *ClosedError) error {
+// Wait blocks until the sharding record allows the relay to publish. endTerm must make the relay forget what it has published.
+func (g *Gate) Wait(ctx context.Context, closed *ClosedError, endTerm func()) error {
 	defer g.closed.Store(nil)
 
-	g.close(closed)
+	g.close(closed, endTerm)
 	return g.Outbox.WithConn(ctx, func(conn *pgx.Conn, info table.Info) error {
 		for {
 			if _, err := g.Check(ctx, conn, info); !errors.As(err, &closed) {
 				return err
 			}
-			g.close(closed)
+			g.close(closed, endTerm)
 			if err := timing.Sleep(ctx, gateInterval); err != nil {
 				return err
 			}
@@ -287,7 +287,7 @@ func (g *Gate) Wait(ctx context.Context, closed *ClosedError) error {
 //
 // Merely waiting for walrelay reshard keeps the term, or the next session would resend acknowledged events.
 // If the count changes and changes back unnoticed, that session finds its name erased from walrelay_state.
-func (g *Gate) close(why *ClosedError) {
+func (g *Gate) close(why *ClosedError, endTerm func()) {
 	last := g.closed.Swap(why)
 	if last != nil && last.Error() == why.Error() {
 		return
@@ -298,7 +298,7 @@ func (g *Gate) close(why *ClosedError) {
 		return
 	}
 
-	g.Relay.ShardCountChanged()
+	endTerm()
 	g.Log.Warn("not publishing: waiting for the shard count to match", "reason", why.mismatch)
 }
 

@@ -69,7 +69,7 @@ func TestPackageCommentsShowCodeThatCompiles(t *testing.T) {
 	for file, example := range map[string]string{
 		"outbox/event.go":   "outbox/example_test.go",
 		"inbox/inbox.go":    "inbox/example_test.go",
-		"relay/relay.go":    "relay/example_test.go",
+		"relay/doc.go":      "relay/example_test.go",
 		"runner/options.go": "examples/go/embedded/main.go",
 	} {
 		comment, _, _ := strings.Cut(read(t, file), "\npackage ")

@@ -132,7 +132,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 		change(l, &o)
 	}
 
-	o.Deps.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
+	o.Deps.Metrics = delivery.NewMetrics(o.Registry)
 	o.Deps.DeadLetters = delivery.NewDeadLetters(delivery.DeadLetterOptions{Router: oneTopic{}, Registry: o.Registry, Log: o.Deps.Log})
 	o.Memory = delivery.NewMemory(o.Deps)
 	o.Lifecycle = slotlifecycle.New(slotlifecycle.Options{Deps: o.Deps, Leadership: o.Memory.Leadership, Latest: &o.Memory.Latest,

@@ -39,10 +39,10 @@ func TestRepeatedErrorAtOnePositionIsStuck(t *testing.T) {
 		{"a restart", []error{restart, restart, restart, restart}, []uint64{5, 5, 5, 5}, time.Second, false},
 		{"a broken connection", []error{io.EOF, io.EOF, io.EOF}, []uint64{5, 5, 5}, time.Second, false},
 	} {
-		b := newBackoff()
+		var d stuckDetector
 		var got error
 		for i, err := range c.ends {
-			if stuck := b.stuck(err, progress{Progress: delivery.Progress{Rows: c.at[i]}}, now.Add(time.Duration(i)*c.gap), error.Error); stuck != nil {
+			if stuck := d.observe(err, progress{Progress: delivery.Progress{Rows: c.at[i]}}, now.Add(time.Duration(i)*c.gap), error.Error); stuck != nil {
 				got = stuck
 			}
 		}
@@ -71,10 +71,10 @@ func TestStreamOutOfMemoryIsStuckButTransient(t *testing.T) {
 		"followed by other error": {[]error{stream, stream, stream, broken}, false},
 	} {
 		for _, gap := range []time.Duration{time.Second, 5 * time.Minute} {
-			b := newBackoff()
+			var d stuckDetector
 			var got *postgres.ModeError
 			for i, err := range c.ends {
-				got = b.stuck(err, progress{}, time.Unix(0, 0).Add(time.Duration(i)*gap), error.Error)
+				got = d.observe(err, progress{}, time.Unix(0, 0).Add(time.Duration(i)*gap), error.Error)
 			}
 			if (got != nil) != c.stuck || (got != nil && !got.Transient) {
 				t.Errorf("%s, every %v: %#v", name, gap, got)
