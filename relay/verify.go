@@ -73,7 +73,7 @@ func (v *verifier) inspectForStream(ctx context.Context, conn *pgx.Conn) (table.
 func (v *verifier) verifyTables(ctx context.Context, conn *pgx.Conn, info table.Info) error {
 	admission.WarnOfUnknownColumns(v.outbox, info, v.log)
 	if v.member.NoOwnTables {
-		return v.verifyState(ctx, conn)
+		return nil
 	}
 
 	if err := v.gates.checkStandby(ctx, conn, info); err != nil {
