@@ -3,13 +3,11 @@ package replication
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 )
@@ -35,31 +33,10 @@ const (
 	quickIdleApprovals = 3
 )
 
-// approval holds the latest LSN that the stream may confirm, and schedules the next. The settle
-// goroutine owns it, except for the atomic fields.
-type approval struct {
-	watermark atomic.Pointer[checkpoint.Watermark] // the last one that was approved
-	last      time.Time
-	idle      int // consecutive approvals without an event
-
-	// The stream increments requested to get an approval at once.
-	requested, served atomic.Int64
-	walEnd            atomic.Uint64 // the server's flush LSN after the last approval
-}
-
-func (a *approval) pending() bool { return a.served.Load() < a.requested.Load() }
-
-// requestApproval asks the settle goroutine to store the progress now, so that the stream can
-// confirm the latest settled LSN.
-func (s *session) requestApproval() {
-	s.approval.requested.Add(1)
-	s.tracker.Wake()
-}
-
 // approvalDue returns the time until the next approval, or never.
-func (st *settling) approvalDue() time.Duration {
-	a := st.approval
-	now := st.tracker.Watermark()
+func (l *ledger) approvalDue() time.Duration {
+	a := l.approval
+	now := l.tracker.Watermark()
 	approved := *a.watermark.Load()
 	interval := approveInterval
 	switch {
@@ -68,55 +45,55 @@ func (st *settling) approvalDue() time.Duration {
 	case now == approved:
 		return never
 	case !now.SameRows(approved):
-		if st.confirmsLazily() {
-			interval = max(interval, min(lazyApproveInterval, st.source.cfg.StatusInterval))
+		if l.confirmsLazily() {
+			interval = max(interval, min(lazyApproveInterval, l.env.statusInterval))
 		}
-	case a.idle < quickIdleApprovals:
-		interval = max(interval, st.source.cfg.StatusInterval)
+	case l.idleApprovals < quickIdleApprovals:
+		interval = max(interval, l.env.statusInterval)
 	default:
-		interval = max(monitorInterval, st.source.cfg.StatusInterval)
+		interval = max(monitorInterval, l.env.statusInterval)
 	}
-	return max(0, time.Until(a.last.Add(interval)))
+	return max(0, time.Until(l.lastApproval.Add(interval)))
 }
 
 // confirmsLazily reports whether a later confirmation adds no duplicates, because walrelay_state shows
 // every settled row as published. Deleted rows are an exception: after a fallback to polling, they are
 // published again unless they were confirmed.
-func (st *settling) confirmsLazily() bool {
-	_, unsettled := st.tracker.SettledPosition()
-	return st.defersSettling() && unsettled <= st.progress.covered && !st.source.deletes() && !st.source.lifecycle.WALOnly()
+func (l *ledger) confirmsLazily() bool {
+	_, unsettled := l.tracker.SettledPosition()
+	return l.env.defersSettling() && unsettled <= l.progress.covered && !l.env.deletes() && !l.lifecycle.WALOnly()
 }
 
 // approve allows the stream to confirm the latest settled LSN, after storing it and checking that
 // the relay is not a synchronous standby. It does nothing until approvalDue returns 0.
-func (st *settling) approve(ctx context.Context, conn *pgx.Conn) error {
-	if st.approvalDue() != 0 {
+func (l *ledger) approve(ctx context.Context, conn *pgx.Conn) error {
+	if l.approvalDue() != 0 {
 		return nil
 	}
 
-	a := st.approval
+	a := l.approval
 	request := a.requested.Load()
 
 	// storeProgress may commit asynchronously. The synchronous commit of Record below then
 	// flushes both writes to disk.
-	flush := a.pending() && st.tracker.Unpersisted() > 0
+	flush := a.pending() && l.tracker.Unpersisted() > 0
 	if flush {
-		if err := st.storeProgress(ctx, conn, true); err != nil {
+		if err := l.storeProgress(ctx, conn); err != nil {
 			return err
 		}
 	}
 
-	watermark := st.tracker.Watermark()
-	if err := st.storeIgnored(ctx, conn); err != nil {
+	watermark := l.tracker.Watermark()
+	if err := l.storeFindings(ctx, conn); err != nil {
 		return err
 	}
 
-	a.idle++
+	l.idleApprovals++
 	if !watermark.SameRows(*a.watermark.Load()) {
-		a.idle = 0
+		l.idleApprovals = 0
 	}
-	if flush || a.idle == 0 || watermark.LSN > st.watcher.Limit() {
-		if err := st.watcher.Record(ctx, conn, watermark.LSN); err != nil {
+	if flush || l.idleApprovals == 0 || watermark.LSN > l.watcher.Limit() {
+		if err := l.watcher.Record(ctx, conn, watermark.LSN); err != nil {
 			return err
 		}
 	}
@@ -126,14 +103,14 @@ func (st *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 
-	if !st.admission.HasState || watermark.LSN <= st.watcher.Limit() { // otherwise walrelay_state is locked
-		st.overlap.Confirming(watermark.LSN)
+	if !l.env.admission.HasState || watermark.LSN <= l.watcher.Limit() { // otherwise walrelay_state is locked
+		l.overlap.Confirming(watermark.LSN)
 		a.watermark.Store(&watermark)
 	}
-	a.last = time.Now()
+	l.lastApproval = time.Now()
 	a.walEnd.Store(uint64(walEnd))
 	a.served.Store(request)
-	st.interrupt()
+	l.control.interrupt()
 	return nil
 }
 

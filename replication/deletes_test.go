@@ -14,25 +14,23 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/table"
-	"walrelay/postgres/walsender"
 	"walrelay/replication/slotlifecycle"
 )
 
-// markingScope returns the scope of a session with the default settings, whose relay may have seen the application delete a row.
-func markingScope(deletes bool) (*scope, *checkpoint.Tracker) {
+// markingEnv returns the environment of a session with the default settings, whose relay may have seen the application delete a row.
+func markingEnv(deletes bool) (*env, *slotlifecycle.Controller) {
 	names := slot.NewNames("walrelay", "walrelay")
-	src := &Source{outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
-	deps := &delivery.Deps{Outbox: &src.outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
-	src.lifecycle = slotlifecycle.New(slotlifecycle.Options{Deps: deps, Latest: new(delivery.LatestAdmission), Names: names, Registry: prometheus.NewRegistry()})
-	src.lifecycle.ObserveDeletes(deletes)
-	x := &scope{source: src, outbox: &src.outbox, deps: deps, admission: delivery.Session{Admission: delivery.Admission{HasState: true}}}
-	return x, checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})
+	marked := &table.Outbox{AfterPublish: checkpoint.Mark, Names: names}
+	deps := &delivery.Deps{Outbox: marked, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
+	lifecycle := slotlifecycle.New(slotlifecycle.Options{Deps: deps, Latest: new(delivery.LatestAdmission), Names: names, Registry: prometheus.NewRegistry()})
+	lifecycle.ObserveDeletes(deletes)
+	return &env{outbox: deps.Outbox, deps: deps, admission: delivery.Session{Admission: delivery.Admission{HasState: true}}}, lifecycle
 }
 
 func TestUndecodableRowNeedsAnOperatorIfRowsAreDeleted(t *testing.T) {
 	for _, deletes := range []bool{false, true} {
-		scope, tracker := markingScope(deletes)
-		err := (&session{scope: scope, tracker: tracker, assembler: new(walsender.Assembler)}).streamError(&pgconn.PgError{Code: "22021"})
+		e, lifecycle := markingEnv(deletes)
+		err := classifyStreamError(e, lifecycle, &pgconn.PgError{Code: "22021"}, 0)
 		if errors.As(err, new(*postgres.ModeError)) != deletes || errors.As(err, new(*slotlifecycle.Undecodable)) == deletes {
 			t.Errorf("with deletes=%v: %T: %v", deletes, err, err)
 		}
@@ -50,10 +48,10 @@ func TestEncodingRemedyFollowsTheSettings(t *testing.T) {
 		"keep":     {checkpoint.Keep, true, "walrelay slot recover"},
 		"no state": {checkpoint.Keep, false, "walrelay migrate up"},
 	} {
-		scope, tracker := markingScope(true)
-		scope.outbox.AfterPublish = c.after
-		scope.admission.Admission = delivery.Admission{HasState: c.hasState, WhyNoState: "run walrelay migrate up"}
-		err := (&session{scope: scope, tracker: tracker, assembler: new(walsender.Assembler)}).streamError(&pgconn.PgError{Code: "22P05"})
+		e, lifecycle := markingEnv(true)
+		e.outbox.AfterPublish = c.after
+		e.admission.Admission = delivery.Admission{HasState: c.hasState, WhyNoState: "run walrelay migrate up"}
+		err := classifyStreamError(e, lifecycle, &pgconn.PgError{Code: "22P05"}, 0)
 		if text := err.Error(); !strings.Contains(text, c.want) || strings.Contains(text, "replay") || strings.Contains(text, "slot advance") != c.hasState {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -63,8 +61,9 @@ func TestEncodingRemedyFollowsTheSettings(t *testing.T) {
 // After a fallback to polling, a deleted row is published again unless it was confirmed.
 func TestConfirmationIsPromptIfRowsAreDeleted(t *testing.T) {
 	for _, deletes := range []bool{false, true} {
-		scope, tracker := markingScope(deletes)
-		x := &settling{scope: scope, tracker: tracker}
+		e, lifecycle := markingEnv(deletes)
+		tracker := checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})
+		x := &ledger{env: e, lifecycle: lifecycle, tracker: tracker}
 		_, x.progress.covered = tracker.SettledPosition()
 		if lazily := x.confirmsLazily(); lazily == deletes {
 			t.Errorf("with deletes=%v, confirmsLazily = %v", deletes, lazily)

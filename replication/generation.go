@@ -12,6 +12,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/delivery"
+	"walrelay/internal/logonce"
 	"walrelay/outbox"
 	"walrelay/postgres/table"
 )
@@ -29,7 +30,7 @@ type reusedIDs struct {
 	// recent is a direct-mapped cache of streamed ids, and belongs to the stream goroutine. With
 	// consecutive ids it holds the last recentIDCount of them.
 	recent []recentID
-	warned bool
+	logged logonce.Messages
 }
 
 type recentID struct {
@@ -72,7 +73,7 @@ func (r *reusedIDs) rowOf(ev *outbox.Event, txn *decoder.Begin) checkpoint.Row {
 // events are published, but statements that address a row by its id can reach the wrong one.
 func (r *reusedIDs) warnIfReused(row checkpoint.Row, commit pglogrepl.LSN) {
 	id, err := strconv.ParseInt(row.ID(), 10, 64)
-	if err != nil || r.warned {
+	if err != nil {
 		return
 	}
 	if r.recent == nil {
@@ -81,8 +82,7 @@ func (r *reusedIDs) warnIfReused(row checkpoint.Row, commit pglogrepl.LSN) {
 
 	entry := &r.recent[uint64(id)%recentIDCount]
 	now := recentID{id, row.Generation(), true}
-	if *entry == now {
-		r.warned = true
+	if *entry == now && r.logged.First("reused") {
 		_, remedy := r.outbox.AdviseIdentity(*r.info)
 		r.log.Warn("a row id was reused: if one of its events is dead-lettered or polled, it can be mistaken for the other and lost",
 			"row", row.ID(), "lsn", commit.String(), "remedy", remedy)

@@ -10,15 +10,15 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
-	"walrelay/replication/slotlifecycle"
+	"walrelay/postgres"
 )
 
 // timedSession acknowledges events as a streaming session does.
-type timedSession struct{ *session }
+type timedSession struct{ *producer }
 
 func newTimedSession(tb testing.TB) timedSession {
-	x := &session{scope: &scope{source: &Source{lifecycle: new(slotlifecycle.Controller)}}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
-	x.source.metrics = newMetrics(prometheus.NewRegistry(), x.source)
+	e := &env{clock: new(postgres.Clock), metrics: newMetrics(prometheus.NewRegistry(), new(Source))}
+	x := &producer{env: e, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
 	x.window = &delivery.Window{Tracker: x.tracker}
 	if err := x.tracker.Open(1, 1); err != nil {
 		tb.Fatal(err)
@@ -47,7 +47,7 @@ func TestLatencyWeighsAStallByItsEvents(t *testing.T) {
 
 	x.publish(700, time.Now().Add(-10*time.Hour))
 	var m dto.Metric
-	if err := x.source.Latency().Write(&m); err != nil {
+	if err := x.env.metrics.latency.Write(&m); err != nil {
 		t.Fatal(err)
 	}
 
@@ -67,7 +67,7 @@ func BenchmarkLatencyProbe(b *testing.B) {
 		token++
 		x.probe.start(token, committed)
 		if from, weight := x.probe.stop(token, x.tracker.InFlight() == 1); weight > 0 {
-			x.source.metrics.latency.observe(x.source.lifecycle.Clock().Since(time.Unix(0, from)).Seconds(), weight)
+			x.env.metrics.latency.observe(x.env.clock.Since(time.Unix(0, from)).Seconds(), weight)
 		}
 	}
 }

@@ -5,15 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/delivery"
 	"walrelay/postgres/slot"
-	"walrelay/postgres/walsender"
+	"walrelay/replication/reread"
 )
 
 // Sessions use pgoutput protocol 2, with which PostgreSQL does not spill large transactions to disk,
@@ -63,55 +61,6 @@ func mayReturn(until pglogrepl.LSN, status slot.Status) bool {
 	return until != 0 && status.Restart >= until && slot.Lag(status.Current, status.Restart) <= maxRereadBytes
 }
 
-// next returns the next message, as protocol 1 would have sent it. While a held transaction is replayed
-// nothing is read, so the read deadline cannot signal that a status update is due.
-func (s *session) next() (typ byte, msg []byte, large int, err error) {
-	if s.assembler.Replaying() && time.Now().After(s.statusDue()) {
-		return 0, nil, 0, walsender.ErrDeadline
-	}
-
-	typ, msg, large, err = s.assembler.Next()
-	if n := s.assembler.Omitted(); n > 0 { // the position of an event counts the inserts into all tables
-		s.txn.position.Ordinal += uint32(n)
-		s.tracker.Skip(n)
-	}
-	return typ, msg, large, err
-}
-
-// newAssembler returns an Assembler for the session's stream that holds only the outbox's rows.
-func (s *session) newAssembler() *walsender.Assembler {
-	return walsender.NewAssembler(s.wire, walsender.AssemblerOptions{
-		Limit: s.source.heldBytes, Wanted: s.decoder.MayBeOutbox, VerifySubtransactions: s.verifySubtransactions, VerifyNoRollback: s.verifyNoRollback,
-	})
-}
-
-// readFailed handles an error of next.
-func (s *session) readFailed(err error) error {
-	if errors.Is(err, walsender.ErrNeedsProtocol1) {
-		return s.fallBack(err)
-	}
-	return fmt.Errorf("read the stream: %w", err)
-}
-
-// failedInBlock reports whether the server could not decode a transaction in progress. That may yet be
-// rolled back, so only protocol 1 shows whether the error matters, and which transaction has it.
-func (s *session) failedInBlock(pg *pgconn.PgError) bool {
-	return s.assembler.InBlock() && pg.SeverityUnlocalized == "ERROR"
-}
-
-// fallBack ends the session gracefully, without reading another message, and selects protocol 1.
-func (s *session) fallBack(cause error) error {
-	s.source.protocol.fallback = true
-	s.log.Info("a transaction cannot be read while it is in progress: PostgreSQL will spill large transactions to disk, and later events wait for them",
-		"cause", cause)
-	s.requestRestart(errToProtocol1)
-
-	if err := s.handleInterrupt(); err != nil {
-		return err
-	}
-	return s.shutDown()
-}
-
 // abortedSQL counts the XIDs that are not known to have survived. A subtransaction is "in progress" until
 // the commit is visible, but "aborted" as soon as it is rolled back. The XIDs get the nearest epoch.
 const abortedSQL = `/* walrelay:aborted */
@@ -120,9 +69,9 @@ WHERE coalesce(pg_xact_status((near + ((xid - near + 2147483648) & 4294967295) -
 
 // verifySubtransactions returns an error unless the subtransactions of a committed transaction have
 // committed with it; see walsender.AssemblerOptions.
-func (s *session) verifySubtransactions(xids []uint32) error {
+func verifySubtransactions(lookup *reread.Lookup, xids []uint32) error {
 	var aborted int64
-	err := s.lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
+	err := lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, abortedSQL, xids).Scan(&aborted)
 	})
 	switch {
@@ -148,9 +97,9 @@ FROM (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) s (xmax),
 // verifyNoRollback returns an error if a subtransaction of xid may have been rolled back. PostgreSQL does not
 // list the subtransactions, but their XIDs follow that of their parent. The rollback of an unrelated, later
 // transaction therefore causes the error too.
-func (s *session) verifyNoRollback(xid uint32) error {
+func verifyNoRollback(lookup *reread.Lookup, xid uint32) error {
 	var possible bool
-	err := s.lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
+	err := lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, rollbackSQL, int64(xid), maxLaterXIDs).Scan(&possible)
 	})
 	switch {

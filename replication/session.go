@@ -2,246 +2,220 @@ package replication
 
 import (
 	"context"
-	"errors"
-	"io"
-	"log/slog"
-	"sync/atomic"
-	"syscall"
-	"time"
-
-	"github.com/jackc/pglogrepl"
-	"github.com/jackc/pgx/v5/pgconn"
-	"golang.org/x/sync/errgroup"
+	"sync"
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/delivery"
 	"walrelay/internal/panics"
 	"walrelay/outbox"
-	"walrelay/postgres/leader"
+	"walrelay/postgres/settle"
 	"walrelay/postgres/table"
-	"walrelay/postgres/walsender"
+	"walrelay/replication/reconcile"
+	"walrelay/replication/reread"
 	"walrelay/replication/slotlifecycle"
 )
 
-const (
-	// windowRows limits the rows in flight. A row counts until PostgreSQL records it as published.
-	// The publisher limits their memory; a row above that limit is sent alone.
-	windowRows = 16384
-
-	// deadLetterCopies is how often a dead letter is in memory while it is being written.
-	deadLetterCopies = 4
-
-	pingAfter        = 5 * time.Second        // silence after which a keepalive is requested
-	pingTimeout      = time.Second            // for the reply to that request
-	shutdownGrace    = 5 * time.Second        // how long a PostgreSQL shutdown is kept waiting for Kafka
-	drainTimeout     = 10 * time.Second       // for events in flight, after a poison row or decoding error
-	finishTimeout    = time.Second            // for a stopping session to finish its current transaction
-	minReplyInterval = 100 * time.Millisecond // limits replies: a stopping server requests another after each one
-
-	// minStatusInterval is the minimum time between status updates that confirm a new LSN. It is
-	// short, because a prompt confirmation can prevent duplicates after a crash; see confirmsLazily.
-	minStatusInterval = 10 * time.Millisecond
-
-	// closeCheckInterval is how often a session that is not reading checks whether the server has
-	// closed the connection. A standby can take over within a second of that.
-	closeCheckInterval = 200 * time.Millisecond
-
-	// shutdownRequests consecutive reply requests for one unconfirmed LSN indicate a server
-	// shutdown. A running server has no reason to send them, because it receives regular status
-	// updates.
-	shutdownRequests = 5
-)
-
-// scope is what all parts of a session know. startup fills it in, and it is read-only afterwards.
-type scope struct {
-	source *Source
-	outbox *table.Outbox // &source.Outbox
-	deps   *delivery.Deps
-	memory *delivery.Memory
-	log    *slog.Logger
-
-	info      table.Info
-	admission delivery.Session
-	origin    origin
-}
-
-// session is one attempt to stream, with its own connections, decoder and tracker. It is never
-// reused after an error. Its methods run on the stream goroutine or are shared; those that precede
-// the stream belong to startup, and those of the settle goroutine to settling.
+// session is one attempt to stream. It holds what its two goroutines share, and is never reused after an error.
 type session struct {
-	*scope
+	env      *env
+	control  *control
+	tracker  *checkpoint.Tracker
+	approval *approval
+	observed *observed
+	resume   *resumeState           // which rows of the stream are on Kafka
+	overlap  *slotlifecycle.Overlap // which were polled
+	ids      *reusedIDs             // nil unless row ids are reusable
 
-	// Owned by the stream goroutine.
-	wire          *walsender.Stream
-	assembler     *walsender.Assembler // all messages that are acted on are read through it
-	decoder       *decoder.Decoder
-	window        *delivery.Window // produces the rows that tracker accounts for
-	backPressure  delivery.BackPressure
-	txn           txn
-	feedback      feedback
-	backlog       backlog
-	shutdown      shutdown
-	retrySchedule retrySchedule
-	lookup        lookup
-	loggedMarked  bool // see wasSentElsewhere
-
-	// Shared by the goroutines.
-	tracker   *checkpoint.Tracker
-	resume    *resumeState           // which rows of the stream are on Kafka
-	overlap   *slotlifecycle.Overlap // which were polled
-	approval  approval
-	signals   signals
-	ids       *reusedIDs // nil unless row ids are reusable
-	updates   updateCheck
-	probe     latencyProbe
-	firstLive atomic.Uint64 // token of the first row that committed after the session began, or 0
-	replaced  atomic.Bool   // a row came from a table that has been dropped or replaced
-}
-
-// origin describes the server and the slot at the start of the session.
-type origin struct {
-	walEnd        pglogrepl.LSN // end of the server's WAL
-	serverStarted time.Time     // pg_postmaster_start_time()
-	timeline      int32
-	confirmed     pglogrepl.LSN // the slot's confirmed_flush_lsn
-	pid           int32         // process id of this session's walsender
-
-	protocol1Until pglogrepl.LSN // protocol.until; 0 with protocol 2
-}
-
-// txn is the transaction that is being decoded.
-type txn struct {
-	begin    decoder.Begin
-	copied   bool            // its rows were published from the table
-	position outbox.Position // of the next Insert message
-
-	described uint32 // the relation of its last Relation message, until fillsNewPartition has examined that
-	movesRows bool   // the result of fillsNewPartition
-}
-
-// shutdown is the state of a graceful end of the session.
-type shutdown struct {
-	idleUntil pglogrepl.LSN   // the stream has no further commit before this LSN; 0 if unknown
-	requested <-chan struct{} // closed when the relay is asked to stop
-	target    pglogrepl.LSN   // end of the WAL when the shutdown began
-	since     time.Time       // when the shutdown or restart request was noticed, or zero
-	err       error           // the session's result if the loop returns errEnded
-
-	copyDone   bool // the relay has ended the stream
-	unanswered bool // the walsender has not responded to that
+	stream *stream
+	settle *settleLoop
 }
 
 // run runs the stream and settle goroutines until either ends. A failure of the settle goroutine
 // interrupts the stream, which sends a last status update before it returns.
-func (s *session) run(stopCtx, abortCtx context.Context, settler *settling) error {
+func (s *session) run(stopCtx, abortCtx context.Context) error {
+	link := s.stream.link
 	defer context.AfterFunc(abortCtx, func() {
-		s.wire.Close()
-		err := abortCtx.Err()
-		s.signals.sqlFailure.CompareAndSwap(nil, &err)
-		s.interrupt() // the stream may be waiting instead of reading
+		link.wire.Close()
+		s.control.fail(abortCtx.Err()) // the stream may be waiting instead of reading
 	})()
-	defer context.AfterFunc(stopCtx, s.interrupt)()
+	defer context.AfterFunc(stopCtx, s.control.interrupt)()
+	defer link.lookup.Close()
+	defer s.stream.retry.start()()
 
-	s.shutdown.requested = stopCtx.Done()
-	s.lookup.ctx = abortCtx
-	defer s.lookup.close()
-	defer s.scheduleBackgroundRetry(stopCtx, abortCtx)()
-
-	settleCtx, stop := context.WithCancel(abortCtx)
-	var group errgroup.Group
-	group.Go(func() error {
-		if err := panics.Guard(settleCtx, settler.settleLoop); err != nil && settleCtx.Err() == nil {
-			s.signals.sqlFailure.CompareAndSwap(nil, &err)
-			s.interrupt()
+	stopSettling := inBackground(abortCtx, func(ctx context.Context) {
+		if err := panics.Guard(ctx, s.settle.run); err != nil && ctx.Err() == nil {
+			s.control.fail(err)
 		}
-		return nil
 	})
+	err := panics.Guard(abortCtx, s.stream.run)
+	stopSettling()
 
-	err := panics.Guard(abortCtx, s.stream)
-	stop()
-	_ = group.Wait() // errors are reported through sqlFailure
-	if err == nil && s.signals.sqlFailure.Load() == nil {
+	if err == nil && !s.control.failed() {
 		limited, done := context.WithTimeout(abortCtx, finishTimeout)
 		defer done()
-		if err := settler.storeProgress(limited, settler.sql, true); err != nil { // not fatal: the slot has the position too, unless PostgreSQL crashes
-			s.log.Info("could not store the final progress", "error", err)
+		if err := s.settle.ledger.storeProgress(limited, s.settle.sql); err != nil { // not fatal: the slot has the position too, unless PostgreSQL crashes
+			s.env.log.Info("could not store the final progress", "error", err)
 		}
 	}
 
-	s.releaseWalsender(abortCtx, settler.sql)
+	link.releaseWalsender(abortCtx, s.settle.sql)
 	return err
 }
 
-// stopping reports whether the relay has been asked to stop.
-func (s *session) stopping() bool {
-	select {
-	case <-s.shutdown.requested:
-		return true
-	default:
-		return false
+// inBackground runs f on another goroutine. stop cancels its context and waits for it to return.
+func inBackground(ctx context.Context, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var group sync.WaitGroup
+	group.Go(func() { panics.Run(ctx, f) })
+	return func() {
+		cancel()
+		group.Wait()
 	}
 }
 
-func (s *session) notice(n *pgconn.Notice) {
-	s.log.Warn("notice from PostgreSQL", "severity", n.Severity, "message", n.Message, "detail", n.Detail)
+// newSession assembles a session, which is then ready for START_REPLICATION.
+func (o *Opening) newSession(stopCtx, abortCtx context.Context) (s *session, err error) {
+	e := o.env
+	s = &session{env: e, control: newControl(stopCtx, abortCtx, o.repl.Conn()), observed: new(observed), resume: o.resume}
+	lookup := reread.NewLookup(abortCtx, o.rereadTable(), e.connectSameServer, func() error { return s.stream.link.resumeReading() })
+	s.overlap, err = o.handover.Complete(stopCtx, lookup)
+	if err != nil {
+		return nil, err
+	}
+
+	e.deps.DeadLetters.WarnIfOmitted(e.origin.confirmed, o.slot.Replays)
+	if e.info.Model.ReusableIDs() {
+		s.ids = &reusedIDs{outbox: e.outbox, info: &e.info, log: e.log}
+	}
+	if err := s.ids.observe(stopCtx, o.sql); err != nil {
+		return nil, err
+	}
+
+	opts := checkpoint.Options{Rows: windowRows, Start: e.origin.confirmed, Settles: e.settles(), StartPosition: s.resume.settled, Strict: e.listsSettledRows()}
+	if e.defersSettling() {
+		opts.Rows = min(max(o.src.opts.MaxUnsettled, windowRows), checkpoint.MaxRows)
+		opts.Window = windowRows
+	}
+	s.tracker = checkpoint.NewTracker(opts)
+	if err := s.tracker.AddRecovered(o.resume.record.Unsettled); err != nil {
+		return nil, err
+	}
+	s.approval = newApproval(s.tracker)
+
+	sampler, sampleCheck := reread.NewSampler(o.rereadTable(), o.src.rereading)
+	s.stream = o.newStream(s, lookup, sampler)
+	s.settle = o.newSettleLoop(s, sampleCheck)
+	return s, nil
 }
 
-// endedSilently reports whether the connection ended without an error message, as it does when
-// wal_sender_timeout expires. If the server had not read the last status update, the relay sees a
-// TCP reset instead of EOF. pgx reports ErrConnClosed if an earlier call has seen either.
-func endedSilently(err error) bool {
-	for _, end := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE, pgconn.ErrConnClosed, errWalsender, errSilent} {
-		if errors.Is(err, end) {
-			return true
+func (o *Opening) newStream(s *session, lookup *reread.Lookup, sampler reread.Sampler) *stream {
+	e := o.env
+	src := o.src
+	lifecycle := src.opts.Lifecycle
+	d := o.newDecoder()
+
+	var end *shutdown // a part that waits in the middle of a row must still react to the end of the session
+	wait := func(ready func() bool, wake <-chan struct{}) error { return end.wait(ready, wake) }
+	producer := newProducer(e, s.control, s.tracker, s.resume, src.opts.Memory.Isolation, wait)
+
+	link := &link{
+		env: e, control: s.control, tracker: s.tracker, approval: s.approval, overlap: s.overlap, room: s.tracker.NewWaiter(),
+		producer: producer, lookup: lookup, rereading: src.rereading, status: &src.status, timeout: src.timeout.value,
+	}
+	rows := &rowPath{
+		env: e, tracker: s.tracker, observed: s.observed, ids: s.ids, link: link, producer: producer, lookup: lookup, wait: wait, logged: &src.logged,
+		decoder:  d,
+		txn:      txn{position: outbox.Position{Timeline: o.slot.Moves.Timeline(e.origin.timeline)}},
+		history:  &history{env: e, resume: s.resume, overlap: s.overlap, discarded: src.discarded, lifecycle: lifecycle, lookup: lookup},
+		ignored:  &ignoredRows{env: e, decoder: d, resume: s.resume, link: link, rows: src.opts.Memory.Ignored, until: &src.ignoredUntil, logged: &src.logged},
+		outdated: reread.NewOutdated(lookup, d.TextRecord),
+		drafts:   reread.NewDrafts(lookup, src.rereading, src.opts.HeldBytes/2),
+		sampler:  sampler,
+	}
+	end = &shutdown{
+		env: e, control: s.control, tracker: s.tracker, approval: s.approval, link: link, rows: rows, window: producer.window,
+		lifecycle: lifecycle, protocol: &src.protocol, beforeStop: src.opts.BeforeStop, settleTimeout: src.opts.SettleTimeout,
+	}
+	retry := &backgroundRetry{env: e, control: s.control, link: link, producer: producer, work: e.deps.DeadLetters.Diversion.BackgroundRetry}
+
+	e.deps.DeadLetters.Buffer.SetRowEncoder(d.TextRecord)
+	producer.window.EnableResend(delivery.ResendOptions{CheckLease: link.checkLease, EncodeRow: d.TextRecord})
+	return &stream{env: e, control: s.control, tracker: s.tracker, lifecycle: lifecycle, link: link, rows: rows, producer: producer, shutdown: end, retry: retry}
+}
+
+// newSettleLoop hands the SQL connection and the slot's watcher over to the settle goroutine.
+func (o *Opening) newSettleLoop(s *session, sample reread.SampleCheck) *settleLoop {
+	e := o.env
+	src := o.src
+	memory := src.opts.Memory
+	distance := &distance{env: e}
+	requests := new(reconcile.Requests)
+
+	marker := &marker{
+		env: e, sql: o.sql, tracker: s.tracker, observed: s.observed, resume: s.resume, ids: s.ids, distance: distance,
+		lifecycle: src.opts.Lifecycle, handler: memory.Outcomes,
+		settler: settle.NewSettler(o.sql, e.outbox.SettleTarget(e.info), e.deps.DeadLetters.Buffer), backoff: retryMin,
+	}
+	ledger := &ledger{
+		env: e, sql: o.sql, control: s.control, tracker: s.tracker, approval: s.approval, resume: s.resume, overlap: s.overlap, distance: distance,
+		lifecycle: src.opts.Lifecycle, watcher: o.watcher, process: memory.Leadership.Process(), habit: o.habit, ignored: memory.Ignored,
+		progress: newProgress(e.deps.Guarantee),
+	}
+	watch := &serverWatch{
+		env: e, sql: o.sql, control: s.control, tracker: s.tracker, approval: s.approval, observed: s.observed, overlap: s.overlap, ids: s.ids,
+		watcher: o.watcher, notified: &o.notified, unclaimed: s.resume.unclaimed, habit: o.habit, sample: sample, sharedIDs: &src.sharedIDs,
+		scans: &src.scans, requests: requests,
+	}
+	return &settleLoop{
+		sql: o.sql, approval: s.approval, work: s.tracker.NewWaiter(), distance: distance,
+		marker: marker, ledger: ledger, watch: watch, scan: o.newScan(s, requests),
+	}
+}
+
+// newScan returns the scan that runs in the background of the session, or nil.
+func (o *Opening) newScan(s *session, requests *reconcile.Requests) func(context.Context) {
+	e := o.env
+	options := reconcile.Options{
+		Outbox: e.outbox, Info: e.info, Log: e.log, Connect: e.connectSameServer, Tracker: s.tracker, Memory: &o.src.scans, Requests: requests,
+	}
+
+	// After a failover, the slot may be past a dead-lettered row whose dead letter never
+	// reached the standby, so the row is pending again. Without walrelay_state nothing else
+	// detects that, so one pass runs even if the scan is disabled.
+	needsPass := e.origin.timeline > 1 && e.admission.LacksState()
+	switch interval := o.src.opts.Sweep; {
+	case e.admission.LeavingKeep:
+		kept := reconcile.NewKeptMarker(options, o.src.opts.Lifecycle, e.origin.pid)
+		return func(ctx context.Context) {
+			if kept.Run(ctx) {
+				s.control.requestRestart(delivery.ErrKeptRowsMarked)
+			}
 		}
+	case e.settles() && (interval > 0 || needsPass):
+		return reconcile.NewSweep(options, interval).Run
 	}
-	return false
+	return nil
 }
 
-// Reasons for which the relay itself ends a session. The supervisor then starts a new one.
-var (
-	errConnectionClosed = errors.New("PostgreSQL closed the replication connection while the relay was not reading it")
-	errFilterChanged    = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the publication's row filter was changed: restarting the session"}
-	errTableRenamed     = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the table was renamed: inspecting it again"}
-	errSilent           = errors.New("no message from PostgreSQL for longer than wal_sender_timeout: another relay may have taken over")
-	errWalsender        = errors.New("the walsender of this relay has exited, although its connection appears open")
-	errServerShutdown   = errors.New("the server is shutting down and waits for this relay to disconnect")
-)
+func (o *Opening) newDecoder() *decoder.Decoder {
+	e := o.env
+	d := decoder.New(e.outbox.Table, e.outbox.Columns, e.deps.RowLimit)
+	d.Read(e.info.Model.DecoderOptions)
 
-// IsServerShutdown reports whether the session ended to let PostgreSQL shut down.
-func IsServerShutdown(err error) bool { return errors.Is(err, errServerShutdown) }
-
-// Expired reports whether the session ended because the process or its connection stalled for
-// longer than wal_sender_timeout.
-func Expired(err error) bool { return errors.Is(err, leader.ErrExpired) || errors.Is(err, errSilent) }
-
-// signals wake the stream goroutine from a read or a wait, and carry the reason.
-type signals struct {
-	interrupted atomic.Bool        // handleInterrupt must run
-	wake        chan struct{}      // delivers the interrupt to waitFor
-	room        *checkpoint.Waiter // a row was acknowledged or settled
-
-	sqlFailure atomic.Pointer[error]                 // why the settle goroutine ended
-	restart    atomic.Pointer[delivery.RestartError] // why the session must end gracefully, or nil
-	newColumns atomic.Bool                           // the table has gained a column since the session inspected it
-}
-
-// interrupt wakes the stream goroutine. It sets the flag before the read deadline, and setDeadline
-// checks the flag after setting its own deadline, so no interrupt is lost.
-func (s *session) interrupt() {
-	s.signals.interrupted.Store(true)
-	select {
-	case s.signals.wake <- struct{}{}:
-	default:
+	if p := o.slot.Publication; p.TableOID == e.info.TableOID {
+		d.AcceptFormerNames(p.TableOID, p.TableSince, e.origin.walEnd)
+		d.RequireOID(e.outbox.OID != 0)
 	}
-	s.wire.SetReadDeadline(time.Unix(1, 0))
-}
 
-// requestRestart makes the stream goroutine end the session. The settle goroutine keeps running
-// meanwhile: rows left unsettled would be redelivered if the relay stopped before the next session.
-func (s *session) requestRestart(why *delivery.RestartError) {
-	if s.signals.restart.CompareAndSwap(nil, why) {
-		s.interrupt()
+	d.Expect(e.info.Columns)
+	d.AcceptOutdated(e.info.Columns)
+	d.In(e.info.Definition.Zone)
+
+	if prefix := e.outbox.MessagePrefix; prefix != "" {
+		d.ReadMessages(prefix, e.info.Columns, table.MessageIDLimit(e.info.Model.Keys.SecondaryKey))
+		d.SetMessageOptions(o.slot.Messages)
 	}
+
+	return d
 }

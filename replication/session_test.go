@@ -6,9 +6,12 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+	"go.uber.org/goleak"
 
 	"walrelay/postgres"
 )
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestDisconnectDuringASimpleQueryIsSilent(t *testing.T) {
 	client, server := net.Pipe()

@@ -2,195 +2,116 @@ package replication
 
 import (
 	"context"
+	"fmt"
 	"math"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/delivery"
-	"walrelay/internal/panics"
 	"walrelay/internal/timing"
-	"walrelay/postgres/settle"
-	"walrelay/replication/slotlifecycle"
 )
 
 const (
-	monitorInterval  = 5 * time.Second
-	periodicInterval = time.Second // between two calls of runPeriodic
-	settleBatch      = 4000        // rows per statement
-
-	// settlePause lets acknowledged rows accumulate. Settling does not affect latency, and one
-	// statement per event would cost the database more than the inserts do.
-	settlePause = 20 * time.Millisecond
-
-	// Backoff for rows that could not be settled because they are locked or not visible yet.
-	retryMin = time.Millisecond
-	retryMax = 500 * time.Millisecond
+	periodicInterval = time.Second // between two calls of serverWatch.check
 
 	// never is the time until something that is not scheduled.
 	never time.Duration = math.MaxInt64
 )
 
-// settling is the part of a session that runs on the settle goroutine. It cannot reach the replication
-// connection, the decoder or the window.
-type settling struct {
-	*scope
+// settleLoop is the loop of the goroutine that owns the SQL connection. It cannot reach the replication connection, the decoder or the window.
+type settleLoop struct {
+	sql      *pgx.Conn
+	approval *approval
+	work     *checkpoint.Waiter // a row was acknowledged
+	distance *distance
 
-	// Shared with the stream goroutine.
-	tracker        *checkpoint.Tracker
-	resume         *resumeState
-	approval       *approval
-	overlap        *slotlifecycle.Overlap
-	ids            *reusedIDs
-	updates        *updateCheck
-	firstLive      *atomic.Uint64 // session.firstLive
-	replaced       *atomic.Bool   // session.replaced
-	trusted        *atomic.Bool   // feedback.trusted
-	newColumns     *atomic.Bool   // signals.newColumns
-	stopping       func() bool
-	interrupt      func()
-	requestRestart func(*delivery.RestartError)
-
-	// Owned by the settle goroutine.
-	sql       *pgx.Conn
-	notified  *bool // an operator request has arrived on sql
-	watcher   *slotlifecycle.Watcher
-	progress  progress
-	pace      settlePace
-	distance  distance
-	deletions delivery.DeletionCheck
-	nextCheck time.Time                // when checkServer is due
-	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
-
-	checkRequest atomic.Pointer[chan bool] // see awaitServerCheck
+	marker *marker
+	ledger *ledger
+	watch  *serverWatch
+	scan   func(context.Context) // nil if the session has none
 }
 
-// newSettling hands the SQL connection and the slot's watcher over to the settle goroutine of s.
-func (su *startup) newSettling(s *session) *settling {
-	return &settling{
-		scope:          su.scope,
-		tracker:        s.tracker,
-		resume:         s.resume,
-		approval:       &s.approval,
-		overlap:        s.overlap,
-		ids:            s.ids,
-		updates:        &s.updates,
-		firstLive:      &s.firstLive,
-		trusted:        &s.feedback.trusted,
-		newColumns:     &s.signals.newColumns,
-		interrupt:      s.interrupt,
-		requestRestart: s.requestRestart,
-		sql:            su.sql,
-		notified:       &su.notified,
-		replaced:       &s.replaced,
-		stopping:       s.stopping,
-		watcher:        su.watcher,
-		progress:       newProgress(su.deps.Guarantee),
-	}
-}
-
-// settleLoop settles acknowledged rows and monitors the server. No other goroutine uses the SQL
-// connection while it runs.
-func (st *settling) settleLoop(ctx context.Context) error {
-	defer st.distance.close()
-
-	pass := &settlePass{
-		settler: settle.NewSettler(st.sql, st.outbox.SettleTarget(st.info), st.deps.DeadLetters.Buffer),
-		work:    st.tracker.NewWaiter(),
-		backoff: retryMin,
-	}
-
-	if st.admission.LeavingKeep {
-		defer inBackground(ctx, st.markKeptRows)()
-	} else if sw := st.newSweep(); sw != nil {
-		defer inBackground(ctx, sw.run)()
+// run settles acknowledged rows and monitors the server.
+func (l *settleLoop) run(ctx context.Context) error {
+	defer l.ledger.second.close()
+	if l.scan != nil {
+		defer inBackground(ctx, l.scan)()
 	}
 
 	periodic := time.NewTicker(periodicInterval)
 	defer periodic.Stop()
-	if err := st.runPeriodic(ctx); err != nil {
+	if err := l.watch.check(ctx); err != nil {
 		return err
 	}
-	if err := st.distance.measure(ctx, st.sql); err != nil {
+	if err := l.distance.measure(ctx, l.sql); err != nil {
 		return err
 	}
 
 	for ctx.Err() == nil {
-		if err := st.settleOrWait(ctx, pass, periodic.C); err != nil {
+		if err := l.step(ctx, periodic.C); err != nil {
 			return err
 		}
 	}
 	return ctx.Err()
 }
 
-// settlePass goes through the tracker's unsettled rows in batches, so that locked rows do not hold up those after
-// them. It begins again after each wait.
-type settlePass struct {
-	settler *settle.Settler
-	work    *checkpoint.Waiter
-
-	batch    []checkpoint.Pending
-	outcomes []settle.Outcome // of batch
-
-	after    uint64        // the last token that this pass has visited
-	leftRows bool          // it could not settle some rows
-	backoff  time.Duration // the wait before those are tried again
-}
-
-// settleOrWait stores the progress if that is due, and then either settles one batch or waits.
-func (st *settling) settleOrWait(ctx context.Context, pass *settlePass, periodic <-chan time.Time) error {
-	pass.work.Arm() // before the tracker is read, or an acknowledgement in between would wake nobody
-	pass.batch = st.tracker.PendingAfter(pass.batch[:0], pass.after, max(st.source.batch, st.distance.batch))
-	if err := st.storeBetweenBatches(ctx, pass.batch); err != nil {
+// step stores the progress and approves an LSN if that is due, and then either settles one batch or waits.
+func (l *settleLoop) step(ctx context.Context, periodic <-chan time.Time) error {
+	l.work.Arm() // before the tracker is read, or an acknowledgement in between would wake nobody
+	batch := l.marker.next()
+	if err := l.ledger.storeBetweenBatches(ctx, batch); err != nil {
 		return err
 	}
 
-	if batchDue := st.batchDue(pass.batch); batchDue > 0 {
-		retryDue := pass.restart()
-		return st.idleUntil(ctx, pass.work, periodic, min(batchDue, retryDue, st.progressDue(), st.approvalDue()))
+	if batchDue := l.marker.due(batch); batchDue > 0 {
+		retryDue := l.marker.restart()
+		return l.idle(ctx, periodic, min(batchDue, retryDue, l.ledger.progressDue(), l.ledger.approvalDue()))
 	}
 
-	if err := st.settleBatch(ctx, pass); err != nil {
+	if err := l.settle(ctx, batch); err != nil {
 		return err
 	}
 	select {
 	case <-periodic:
-		return st.runPeriodic(ctx)
+		return l.watch.check(ctx)
 	default:
 		return nil
 	}
 }
 
-// restart returns to the oldest unsettled row. Its result is the time until the rows that were left are due again, or never.
-func (p *settlePass) restart() time.Duration {
-	retryDue := never
-	if p.leftRows {
-		retryDue = p.backoff
-		p.backoff = min(2*p.backoff, retryMax)
+// settle marks or deletes the rows of a batch, and writes its dead letters. The order of its steps matters:
+//
+//  1. The checks that read the rows come first, because settling changes or deletes them.
+//  2. walrelay_state shows the rows as published before they are settled, so that no later stream resends a settled row.
+//     The rows after an unwritten dead letter are an exception, because the position cannot pass that.
+//  3. The tracker gets the outcomes only after their commit, because it then lets the LSN be confirmed.
+//  4. If the application has deleted a row, that is stored before the loop approves the LSN. After that, no stream would see the row again.
+func (l *settleLoop) settle(ctx context.Context, batch []checkpoint.Pending) error {
+	l.marker.begin(batch)
+	if err := l.watch.beforeBatch(ctx, batch); err != nil {
+		return err
+	}
+	if err := l.ledger.beforeBatch(ctx, batch); err != nil {
+		return err
 	}
 
-	p.after = 0
-	p.leftRows = false
-	return retryDue
-}
-
-// inBackground runs f on another goroutine. stop cancels its context and waits for it to return.
-func inBackground(ctx context.Context, f func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var group sync.WaitGroup
-	group.Go(func() { panics.Run(ctx, f) })
-	return func() {
-		cancel()
-		group.Wait()
+	if err := l.ledger.storeDuring(ctx, batch, l.marker.change); err != nil {
+		return fmt.Errorf("mark or delete %d published rows: %w", len(batch), err)
 	}
+	if err := l.marker.complete(ctx, batch); err != nil {
+		return err
+	}
+
+	if err := l.ledger.afterBatch(ctx); err != nil {
+		return err
+	}
+	return l.watch.afterBatch()
 }
 
-// idleUntil waits for acknowledged rows, for the end of pause, or for the next periodic
+// idle waits for acknowledged rows, for the end of pause, or for the next periodic
 // check, which it runs.
-func (st *settling) idleUntil(ctx context.Context, work *checkpoint.Waiter, due <-chan time.Time, pause time.Duration) error {
+func (l *settleLoop) idle(ctx context.Context, periodic <-chan time.Time, pause time.Duration) error {
 	var timeout <-chan time.Time
 	if pause != never {
 		timer := time.NewTimer(pause)
@@ -203,12 +124,12 @@ func (st *settling) idleUntil(ctx context.Context, work *checkpoint.Waiter, due 
 		return ctx.Err()
 	case <-timeout:
 		return nil
-	case <-due:
-		return st.runPeriodic(ctx)
-	case <-work.C:
-		if st.tracker.Unsettled() >= st.source.batch || st.approval.pending() {
+	case <-periodic:
+		return l.watch.check(ctx)
+	case <-l.work.C:
+		if l.marker.hasFullBatch() || l.approval.pending() {
 			return nil
 		}
-		return timing.Sleep(ctx, st.pace.pause())
+		return timing.Sleep(ctx, l.marker.pause())
 	}
 }

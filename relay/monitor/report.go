@@ -17,7 +17,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
-	"walrelay/replication"
+	"walrelay/replication/reconcile"
 	"walrelay/sink"
 )
 
@@ -172,7 +172,7 @@ func Peek(ctx context.Context, t Target) (Status, error) {
 	return s, nil
 }
 
-func (s *Status) addSample(t *Target, latest *sample, lag time.Duration, marking *replication.KeptRows) {
+func (s *Status) addSample(t *Target, latest *sample, lag time.Duration, marking *reconcile.KeptRows) {
 	s.Backlog = latest.backlog(lag)
 	s.ToDo = append(s.ToDo, latest.toDo()...)
 	if latest.LeavingKeep {
@@ -299,7 +299,7 @@ func (s *sample) awaitingTopic() (rows int64) {
 }
 
 // leavingKeepToDo describes the change from keep. Only the leader knows its progress, so kept is nil in other relays.
-func leavingKeepToDo(kept *replication.KeptRows) ToDo {
+func leavingKeepToDo(kept *reconcile.KeptRows) ToDo {
 	todo := ToDo{"The change from RELAY_AFTER_PUBLISH=keep is in progress: a lost slot cannot be recovered automatically yet",
 		"none: a leader with mark completes it, once it has marked the rows that keep has published"}
 	if kept == nil {

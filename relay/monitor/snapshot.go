@@ -13,7 +13,7 @@ import (
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
-	"walrelay/replication"
+	"walrelay/replication/reconcile"
 	"walrelay/sink"
 	"walrelay/sink/topicdelay"
 )
@@ -68,9 +68,9 @@ type Snapshot struct {
 	Unwritten     int     // dead letters that are not in their table yet
 	Unpublishable float64 // rows rejected since the start
 
-	RetentionErr error                 // why the last retention round failed, or nil
-	LockedRow    *delivery.LockedRow   // nil if there is none
-	KeptRows     *replication.KeptRows // nil unless this relay is marking the rows that keep has published
+	RetentionErr error               // why the last retention round failed, or nil
+	LockedRow    *delivery.LockedRow // nil if there is none
+	KeptRows     *reconcile.KeptRows // nil unless this relay is marking the rows that keep has published
 
 	KafkaErr          error     // why Kafka is unreachable
 	KafkaSince        time.Time // since when it has been reachable; zero if it is not

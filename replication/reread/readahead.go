@@ -1,4 +1,4 @@
-package replication
+package reread
 
 import (
 	"fmt"
@@ -36,8 +36,8 @@ type aheadRow struct {
 }
 
 // takeAhead removes a row from the cache. It returns the row if it was read after transaction xid had committed.
-func (l *lookup) takeAhead(row checkpoint.Row, created time.Time, xid uint32) (stored storedRow, found bool) {
-	ahead := &l.ahead
+func (r *reader) takeAhead(row checkpoint.Row, created time.Time, xid uint32) (stored storedRow, found bool) {
+	ahead := &r.lookup.cache.ahead
 	ahead.events++
 	if len(ahead.rows) == 0 {
 		return stored, false
@@ -48,31 +48,31 @@ func (l *lookup) takeAhead(row checkpoint.Row, created time.Time, xid uint32) (s
 	delete(ahead.rows, key)
 	ahead.bytes -= cached.bytes
 	cached.sameXID = cached.xmin == xid
-	return cached.storedRow, found && cached.snapshot.Sees(xid) && l.isSameRow(cached.storedRow, created)
+	return cached.storedRow, found && cached.snapshot.Sees(xid) && r.isSameRow(cached.storedRow, created)
 }
 
 // readWithFollowing is like readCommitted. If the previous query could already have returned this row, the stream is
 // lagging, so it also reads the following rows.
-func (l *lookup) readWithFollowing(row checkpoint.Row, created time.Time, xid uint32) (storedRow, error) {
-	ahead := &l.ahead
+func (r *reader) readWithFollowing(row checkpoint.Row, created time.Time, xid uint32) (storedRow, error) {
+	ahead := &r.lookup.cache.ahead
 	last := ahead.last
 	ahead.last = nil
-	if last == nil || !last.Sees(xid) || !l.info.HasUniqueKeys() {
+	if last == nil || !last.Sees(xid) || !r.Info.HasUniqueKeys() {
 		ahead.events = 0
-		return l.readCommitted(row, created, xid)
+		return r.readCommitted(row, created, xid)
 	}
 
-	snapshot, found, err := l.readWithSnapshot("following-rows", l.followingSQL(row, min(aheadGrowth*(ahead.events+1), aheadRows)), row)
+	snapshot, found, err := r.readWithSnapshot("following-rows", r.followingSQL(row, min(aheadGrowth*(ahead.events+1), aheadRows)), row)
 	if err != nil && !postgres.IsUnsendableValue(err) {
 		return storedRow{}, err
 	}
 
-	if ahead.rows == nil || ahead.bytes > l.aheadBytes { // the stream may never ask for these rows
+	if ahead.rows == nil || ahead.bytes > r.aheadBytes { // the stream may never ask for these rows
 		ahead.rows = make(map[checkpoint.Row]aheadRow)
 		ahead.bytes = 0
 	}
 	for _, values := range found {
-		stored, err := l.storedRow(values)
+		stored, err := r.storedRow(values)
 		if err != nil {
 			return stored, err
 		}
@@ -87,10 +87,10 @@ func (l *lookup) readWithFollowing(row checkpoint.Row, created time.Time, xid ui
 		ahead.rows[key] = cached
 	}
 
-	stored, cached := l.takeAhead(row, created, xid)
+	stored, cached := r.takeAhead(row, created, xid)
 	ahead.events = 0
 	if !cached {
-		return l.readCommitted(row, created, xid)
+		return r.readCommitted(row, created, xid)
 	}
 	ahead.last = snapshot
 	return stored, nil
@@ -98,23 +98,23 @@ func (l *lookup) readWithFollowing(row checkpoint.Row, created time.Time, xid ui
 
 // followingSQL returns the query for a row and the pending rows after it, with the columns of selectSQL. Integer ids follow the
 // order of the inserts. With other ids, the position in the table does, and CASE keeps the planner from preferring an index.
-func (l *lookup) followingSQL(row checkpoint.Row, limit int) string {
-	table := l.outbox.Table.SQL()
+func (r *reader) followingSQL(row checkpoint.Row, limit int) string {
+	table := r.Outbox.Table.SQL()
 	first := func(value string) string {
-		return fmt.Sprintf("(SELECT %s FROM %s WHERE %s LIMIT 1)", value, table, l.matchSQL(row))
+		return fmt.Sprintf("(SELECT %s FROM %s WHERE %s LIMIT 1)", value, table, r.matchSQL(row))
 	}
 
-	order := postgres.Ident(l.outbox.Columns.ID)
-	where := fmt.Sprintf("%s AND %s >= %s", l.outbox.PendingSQL(*l.info), order, first(order))
-	if !l.info.Model.HasIntegerID() || !l.info.Layout.OrderedIDs {
+	order := postgres.Ident(r.Outbox.Columns.ID)
+	where := fmt.Sprintf("%s AND %s >= %s", r.Outbox.PendingSQL(*r.Info), order, first(order))
+	if !r.Info.Model.HasIntegerID() || !r.Info.Layout.OrderedIDs {
 		order = "ctid"
-		where = fmt.Sprintf("CASE WHEN %s THEN true END AND tableoid = %s AND ctid >= %s AND ctid < %s", l.outbox.PendingSQL(*l.info),
+		where = fmt.Sprintf("CASE WHEN %s THEN true END AND tableoid = %s AND ctid >= %s AND ctid < %s", r.Outbox.PendingSQL(*r.Info),
 			first("tableoid"), first("ctid"), first(fmt.Sprintf("format('(%%s,0)', (ctid::text::point)[0]::bigint + %d)::tid", min(limit, aheadPages))))
 	}
 
-	p := l.projection.With("walrelay_xmin, walrelay_cmin, walrelay_xmax")
+	p := r.projection.With("walrelay_xmin, walrelay_cmin, walrelay_xmax")
 	rows := fmt.Sprintf("SELECT %s, %s AS stored, %s, %s AS walrelay_place FROM %s WHERE %s ORDER BY walrelay_place LIMIT %d",
 		p.Names, p.Stored, versionSQL, order, table, where, limit)
 	return fmt.Sprintf("SELECT true, l.large, o.walrelay_xmin, o.walrelay_cmin, o.walrelay_xmax, %s FROM %s",
-		p.List, p.BatchSQL(rows, "o.walrelay_place", fmt.Sprint(l.aheadBytes)))
+		p.List, p.BatchSQL(rows, "o.walrelay_place", fmt.Sprint(r.aheadBytes)))
 }

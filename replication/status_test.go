@@ -8,8 +8,8 @@ import (
 func TestOutageBeginsWithTheSilence(t *testing.T) {
 	for silence, want := range map[time.Duration]time.Duration{pingAfter: 0, 36 * time.Second: 36 * time.Second} {
 		var src Source
-		src.state.Store(&State{Phase: PhaseStreaming, LastMessage: time.Now().Add(-silence)})
-		src.setPhase(PhaseStopped)
+		src.status.Store(&State{Phase: PhaseStreaming, LastMessage: time.Now().Add(-silence)})
+		src.status.setPhase(PhaseStopped)
 		if got := time.Since(src.State().ActiveUntil); got < want || got >= want+pingAfter {
 			t.Errorf("after a silence of %v, the outage has lasted %v", silence, got)
 		}
@@ -18,8 +18,8 @@ func TestOutageBeginsWithTheSilence(t *testing.T) {
 
 func TestWaitingForKafkaIsNoSilence(t *testing.T) {
 	var src Source
-	src.state.Store(&State{Phase: PhaseStreaming, LastMessage: time.Now().Add(-time.Hour), full: true})
-	src.setPhase(PhaseStopped)
+	src.status.Store(&State{Phase: PhaseStreaming, LastMessage: time.Now().Add(-time.Hour), full: true})
+	src.status.setPhase(PhaseStopped)
 	if got := time.Since(src.State().ActiveUntil); got >= time.Hour {
 		t.Errorf("the outage has lasted %v, although the session has only just ended", got)
 	}

@@ -1,4 +1,4 @@
-package replication
+package reconcile
 
 import (
 	"context"
@@ -8,12 +8,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/delivery"
 	"walrelay/internal/timing"
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/state"
 	"walrelay/postgres/table"
+	"walrelay/replication/slotlifecycle"
 )
 
 // The first leader with mark after one with keep marks what it streams, and also the rows that keep has published. It
@@ -24,7 +24,7 @@ import (
 // failover can preserve it without them. A crash or another leader before it only repeats the work.
 
 const (
-	// This many updates share one check for a gap, which takes up to periodicInterval.
+	// This many updates share one check for a gap, which takes up to a second.
 	keptUpdates = 10
 
 	// keptPages is the number of pages that one statement reads, from all partitions together.
@@ -33,58 +33,71 @@ const (
 	// The session restarts once a new walsender would have to reread at most rereadBytes, or after rereadTimeout.
 	rereadBytes   = 16 << 20
 	rereadTimeout = time.Minute
+
+	storeTimeout = 3 * time.Second
 )
 
-// keptRows marks the rows that keep has published. It has its own goroutine.
-type keptRows struct {
-	*sweep
-	page     int64 // markPages has passed the pages before it
-	progress KeptRows
+// KeptRows is the progress of one session through the rows that RELAY_AFTER_PUBLISH=keep has published.
+type KeptRows struct {
+	Marked   int64
+	Percent  int64  // of the table's pages that it has read
+	Locked   int    // rows of the last batch that other transactions had locked
+	WaitsFor string // completes "it waits for …"; empty while it works
 }
 
-// markKeptRows replaces the reconciliation scan in a session that leaves keep. It returns when ctx is cancelled, or
-// when it has requested the restart.
-func (st *settling) markKeptRows(ctx context.Context) {
-	st.log.Info("changing from RELAY_AFTER_PUBLISH=keep: marking the rows that are already published")
-	defer st.source.keptRows.Store(nil)
+// KeptMarker marks the rows that keep has published.
+type KeptMarker struct {
+	scanner
+	lifecycle *slotlifecycle.Controller
+	pid       int32 // of the session's walsender
+	page      int64 // markPages has passed the pages before it
+	progress  KeptRows
+}
 
-	kept := &keptRows{sweep: &sweep{session: st, position: &sweepPosition{rows: table.RangeRows, fullPass: true}}}
+// NewKeptMarker returns the scan of a session that leaves keep, and whose walsender has that process id.
+func NewKeptMarker(o Options, lifecycle *slotlifecycle.Controller, pid int32) *KeptMarker {
+	return &KeptMarker{scanner: scanner{Options: o, position: &position{rows: table.RangeRows, fullPass: true}}, lifecycle: lifecycle, pid: pid}
+}
+
+// Run tries until ctx is cancelled, and reports whether the change is complete. The session must then restart.
+func (k *KeptMarker) Run(ctx context.Context) (complete bool) {
+	k.Log.Info("changing from RELAY_AFTER_PUBLISH=keep: marking the rows that are already published")
+	defer k.Memory.KeptRows.Store(nil)
+
 	for lastError := ""; ; {
-		err := kept.markAll(ctx)
+		err := k.markAll(ctx)
 		switch {
 		case err == nil:
-			st.log.Info("the change from RELAY_AFTER_PUBLISH=keep is complete", "rows_marked", kept.progress.Marked)
-			st.requestRestart(delivery.ErrKeptRowsMarked)
-			return
+			k.Log.Info("the change from RELAY_AFTER_PUBLISH=keep is complete", "rows_marked", k.progress.Marked)
+			return true
 		case ctx.Err() == nil && err.Error() != lastError:
 			lastError = err.Error()
-			st.log.Warn("the rows that keep has published cannot be marked yet: streaming continues", "error", err)
+			k.Log.Warn("the rows that keep has published cannot be marked yet: streaming continues", "error", err)
 		}
 
-		kept.report("a retry after this error: " + err.Error())
-		if timing.Sleep(ctx, monitorInterval) != nil {
-			return
+		k.report("a retry after this error: " + err.Error())
+		if timing.Sleep(ctx, retryInterval) != nil {
+			return false
 		}
 	}
 }
 
 // report passes the progress to the monitor.
-func (k *keptRows) report(waitsFor string) {
+func (k *KeptMarker) report(waitsFor string) {
 	k.progress.WaitsFor = waitsFor
-	k.session.source.keptRows.Store(new(k.progress))
+	k.Memory.KeptRows.Store(new(k.progress))
 }
 
 // markAll returns nil once every row that keep has published is marked, and the new setting is stored.
-func (k *keptRows) markAll(ctx context.Context) error {
-	st := k.session
-	conn, err := st.connectSameServer(ctx)
+func (k *KeptMarker) markAll(ctx context.Context) error {
+	conn, err := k.Connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer postgres.Close(conn.PgConn())
 
 	k.report("running write transactions to end")
-	if err := st.source.lifecycle.AwaitWriters(ctx, conn); err != nil { // keep may have streamed a commit that is not visible yet
+	if err := k.lifecycle.AwaitWriters(ctx, conn); err != nil { // keep may have streamed a commit that is not visible yet
 		return err
 	}
 	if err := k.markPages(ctx, conn); err != nil {
@@ -104,23 +117,22 @@ func (k *keptRows) markAll(ctx context.Context) error {
 			return err
 		}
 
-		locked, err := stillPending(ctx, conn, st.outbox, st.info, seen)
+		locked, err := StillPending(ctx, conn, k.Outbox, k.Info, seen)
 		if err != nil {
 			return err
 		}
 
 		k.progress.Locked = len(locked)
 		if len(seen) < sweepRows && len(locked) == 0 {
-			return st.storeMark(ctx, conn)
+			return k.storeMark(ctx, conn)
 		}
 	}
 }
 
 // markPages reads a large table once, in physical order, whereas each scan sorts all rows that remain. It only saves
 // time: it misses rows that are locked or moved meanwhile, and the scans find those.
-func (k *keptRows) markPages(ctx context.Context, conn *pgx.Conn) error {
-	st := k.session
-	extent, err := readExtent(ctx, conn, st.outbox, st.info)
+func (k *KeptMarker) markPages(ctx context.Context, conn *pgx.Conn) error {
+	extent, err := readExtent(ctx, conn, k.Outbox, k.Info)
 	if err != nil {
 		return err
 	}
@@ -132,7 +144,7 @@ func (k *keptRows) markPages(ctx context.Context, conn *pgx.Conn) error {
 		for next < extent.pages && len(all) < keptUpdates {
 			rows := located{firstPage: next}
 			for ; next < extent.pages && len(rows.ids) < sweepRows; next += step {
-				ids, err := pendingInPages(ctx, conn, st.outbox, st.info, next, next+step)
+				ids, err := pendingInPages(ctx, conn, k.Outbox, k.Info, next, next+step)
 				if err != nil {
 					return err
 				}
@@ -158,15 +170,15 @@ func (k *keptRows) markPages(ctx context.Context, conn *pgx.Conn) error {
 
 // awaitRestartLSN waits for the slot to release the WAL of many marks, which takes about 30 s. The next session's
 // walsender would otherwise read it all again before it sends a new event.
-func (k *keptRows) awaitRestartLSN(ctx context.Context) error {
+func (k *KeptMarker) awaitRestartLSN(ctx context.Context) error {
 	k.report("the slot to release the WAL of these updates")
 	defer k.report("")
 
 	for deadline := time.Now().Add(rereadTimeout); k.progress.Marked > keptUpdates*sweepRows && time.Now().Before(deadline); {
-		if err := k.session.awaitServerCheck(ctx); err != nil {
+		if err := k.Requests.awaitCheck(ctx); err != nil {
 			return err
 		}
-		if status, _ := k.session.source.lifecycle.LastStatus(); slot.Lag(status.Current, status.Restart) <= rereadBytes {
+		if status, _ := k.lifecycle.LastStatus(); slot.Lag(status.Current, status.Restart) <= rereadBytes {
 			break
 		}
 	}
@@ -174,12 +186,11 @@ func (k *keptRows) awaitRestartLSN(ctx context.Context) error {
 }
 
 // mark marks those of the rows that the stream leaves pending, except locked ones. The rows were visible before the call.
-func (k *keptRows) mark(ctx context.Context, conn *pgx.Conn, all ...located) error {
-	st := k.session
+func (k *KeptMarker) mark(ctx context.Context, conn *pgx.Conn, all ...located) error {
 	if err := k.awaitStream(ctx, conn); err != nil {
 		return err
 	}
-	if err := st.awaitServerCheck(ctx); err != nil { // a gap may be why these rows are pending
+	if err := k.Requests.awaitCheck(ctx); err != nil { // a gap may be why these rows are pending
 		return err
 	}
 
@@ -190,7 +201,7 @@ func (k *keptRows) mark(ctx context.Context, conn *pgx.Conn, all ...located) err
 			}
 		}
 
-		marked, err := markUnlocked(ctx, conn, st.outbox, st.info, rows)
+		marked, err := markUnlocked(ctx, conn, k.Outbox, k.Info, rows)
 		if err != nil {
 			return err
 		}
@@ -201,24 +212,24 @@ func (k *keptRows) mark(ctx context.Context, conn *pgx.Conn, all ...located) err
 }
 
 // awaitStream waits until the stream is settled up to the present end of the WAL.
-func (k *keptRows) awaitStream(ctx context.Context, conn *pgx.Conn) error {
+func (k *KeptMarker) awaitStream(ctx context.Context, conn *pgx.Conn) error {
 	k.report("the stream to catch up")
 	defer k.report("")
 	return k.awaitFence(ctx, conn)
 }
 
 // storeMark is not interrupted by the end of the session, so that a change that is stored is also logged.
-func (st *settling) storeMark(ctx context.Context, conn *pgx.Conn) error {
-	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), finalTimeout)
+func (k *KeptMarker) storeMark(ctx context.Context, conn *pgx.Conn) error {
+	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
 	defer done()
-	return state.SettingsOf(st.deps.Outbox).LeaveKeep(ctx, conn, st.info, st.origin.pid)
+	return state.SettingsOf(k.Outbox).LeaveKeep(ctx, conn, k.Info, k.pid)
 }
 
-// awaitServerCheck waits until a check of the slot and the publication that began after the call has found no gap.
-func (st *settling) awaitServerCheck(ctx context.Context) error {
+// awaitCheck waits until a check of the slot and the publication that began after the call has found no gap.
+func (r *Requests) awaitCheck(ctx context.Context) error {
 	for {
 		trusted := make(chan bool, 1)
-		st.checkRequest.Store(&trusted)
+		r.Check.Store(&trusted)
 
 		select {
 		case <-ctx.Done():

@@ -1,4 +1,4 @@
-package replication
+package reconcile
 
 import (
 	"os"
@@ -14,13 +14,13 @@ import (
 // A check that has timed out on a lock does not show that the publication is intact.
 func TestMarkingAwaitsASuccessfulCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := new(settling)
+		x := new(Requests)
 		result := make(chan error, 1)
-		go func() { result <- x.awaitServerCheck(t.Context()) }()
+		go func() { result <- x.awaitCheck(t.Context()) }()
 
 		for _, trusted := range []bool{false, true} {
 			synctest.Wait()
-			request := x.checkRequest.Swap(nil)
+			request := x.Check.Swap(nil)
 			if request == nil {
 				t.Fatal("no further check is requested, although none has succeeded")
 			}

@@ -1,4 +1,4 @@
-package replication
+package reread
 
 import (
 	"testing"
@@ -29,7 +29,7 @@ func TestClassifyStoredRow(t *testing.T) {
 		streamed *outbox.Event
 		stored   storedRow
 		when     circumstances
-		want     comparison
+		want     difference
 	}{
 		"unchanged":                           {event("1"), own(event("1")), prompt, rowMatches},
 		"deleted":                             {event("1"), storedRow{}, reread, rowRemoved},

@@ -1,4 +1,4 @@
-package replication
+package reconcile
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/timing"
@@ -13,12 +14,18 @@ import (
 	"walrelay/postgres/table"
 )
 
-// sweepPosition is the progress of the reconciliation scan through a table that has no index on
-// pending rows. It outlives sessions.
+// scanner reads the ids of pending rows.
+type scanner struct {
+	Options
+	position *position
+	once     bool // it makes a single, complete pass
+}
+
+// position is the progress of a scanner through a table that has no index on pending rows.
 //
 // A round normally samples the newest rows and one range of ids. Publishing a missed row from a
 // sample could put it before an older one of its key, so such a row only triggers a full pass.
-type sweepPosition struct {
+type position struct {
 	table    uint32 // OID
 	timedOut bool   // an index exists, but a scan through it hit the statement timeout
 	rows     int    // size of the next range
@@ -33,13 +40,11 @@ const rangeSettings = "SET enable_seqscan = off; SET jit = off; SET statement_ti
 
 // scan returns ids of pending rows. If complete is true, they are the first ones of the whole
 // table, in polling order.
-func (sw *sweep) scan(ctx context.Context, conn *pgx.Conn) (ids []string, complete bool, err error) {
-	o := sw.session.outbox
-	info := sw.session.info
-	p := sw.position
-	if !info.Layout.Unindexed && !p.timedOut {
-		ids, err = o.FirstIDs(ctx, conn, info, o.PendingSQL(info), sweepRows)
-		p.timedOut = info.Layout.OrderedIDs && tooSlow(err)
+func (s *scanner) scan(ctx context.Context, conn *pgx.Conn) (ids []string, complete bool, err error) {
+	p := s.position
+	if !s.Info.Layout.Unindexed && !p.timedOut {
+		ids, err = s.Outbox.FirstIDs(ctx, conn, s.Info, s.Outbox.PendingSQL(s.Info), sweepRows)
+		p.timedOut = s.Info.Layout.OrderedIDs && tooSlow(err)
 		return ids, true, err
 	}
 
@@ -47,40 +52,38 @@ func (sw *sweep) scan(ctx context.Context, conn *pgx.Conn) (ids []string, comple
 		return nil, false, err
 	}
 
-	if p.fullPass || sw.once {
-		ids, err = sw.scanAll(ctx, conn)
+	if p.fullPass || s.once {
+		ids, err = s.scanAll(ctx, conn)
 		return ids, true, err
 	}
 
-	ids, r, err := sw.scanRange(ctx, conn, p.sampled)
+	ids, r, err := s.scanRange(ctx, conn, p.sampled)
 	if err != nil {
 		return nil, false, err
 	}
 
 	p.sampled = r.through
 	complete = r == idRange{}
-	if len(ids) == 0 && !complete && info.Layout.Unindexed && info.Model.HasIntegerID() {
-		ids, err = o.FirstIDs(ctx, conn, info, o.BacklogSQL(info), sweepRows)
+	if len(ids) == 0 && !complete && s.Info.Layout.Unindexed && s.Info.Model.HasIntegerID() {
+		ids, err = s.Outbox.FirstIDs(ctx, conn, s.Info, s.Outbox.BacklogSQL(s.Info), sweepRows)
 	}
 
 	return ids, complete, err
 }
 
 // scanAll reads ranges until it has the first sweepRows pending ids. It is idle half of the time.
-func (sw *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, err error) {
-	o := sw.session.outbox
-	info := sw.session.info
-	p := sw.position
+func (s *scanner) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, err error) {
+	p := s.position
 	for after := p.passed; ; {
 		began := time.Now()
-		ids, r, err := sw.scanRange(ctx, conn, after)
+		ids, r, err := s.scanRange(ctx, conn, after)
 		if err != nil {
 			return nil, err
 		}
 
 		first = append(first, ids...)
-		if len(ids) > 0 && !info.Model.OrderedByID() {
-			first, err = stillPending(ctx, conn, o, info, first) // sorts them
+		if len(ids) > 0 && !s.Info.Model.OrderedByID() {
+			first, err = StillPending(ctx, conn, s.Outbox, s.Info, first) // sorts them
 			if err != nil {
 				return nil, err
 			}
@@ -92,7 +95,7 @@ func (sw *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, e
 		}
 
 		after = r.through
-		if after == "" || len(first) == sweepRows && info.Model.OrderedByID() {
+		if after == "" || len(first) == sweepRows && s.Info.Model.OrderedByID() {
 			return first, nil
 		}
 
@@ -103,14 +106,12 @@ func (sw *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, e
 }
 
 // scanRange returns the first pending ids of the range that follows a bound.
-func (sw *sweep) scanRange(ctx context.Context, conn *pgx.Conn, after string) (ids []string, r idRange, err error) {
-	o := sw.session.outbox
-	info := sw.session.info
-	p := sw.position
+func (s *scanner) scanRange(ctx context.Context, conn *pgx.Conn, after string) (ids []string, r idRange, err error) {
+	p := s.position
 	for {
-		r, err = nextRange(ctx, conn, o, after, p.rows)
+		r, err = nextRange(ctx, conn, s.Outbox, after, p.rows)
 		if err == nil {
-			ids, err = o.FirstIDs(ctx, conn, info, o.PendingSQL(info)+" AND "+rangeSQL(o, r), sweepRows)
+			ids, err = s.Outbox.FirstIDs(ctx, conn, s.Info, s.Outbox.PendingSQL(s.Info)+" AND "+rangeSQL(s.Outbox, r), sweepRows)
 		}
 		if !tooSlow(err) || p.rows == 1 {
 			p.rows = min(2*p.rows, table.RangeRows)
@@ -119,6 +120,30 @@ func (sw *sweep) scanRange(ctx context.Context, conn *pgx.Conn, after string) (i
 		p.rows = max(1, p.rows/10)
 	}
 }
+
+// awaitFence writes a message to the WAL and waits until the stream is settled up to it.
+func (s *scanner) awaitFence(ctx context.Context, conn *pgx.Conn) (err error) {
+	limited, done := postgres.WithTimeout(ctx)
+	defer done()
+
+	var fence pglogrepl.LSN
+	if err := conn.QueryRow(limited, fenceSQL).Scan(&fence); err != nil {
+		return fmt.Errorf("write a fence message to the WAL: %w", err)
+	}
+
+	for err == nil && s.Tracker.Confirmable() < fence {
+		err = timing.Sleep(ctx, fenceInterval)
+	}
+	return err
+}
+
+// fenceSQL writes a logical message and returns its LSN. On Aurora the result of
+// pg_logical_emit_message may not be comparable with stream LSNs, so it is used only if it lies
+// between the insert positions before and after the call.
+const fenceSQL = `/* walrelay:fence */
+SELECT CASE WHEN message BETWEEN before AND after THEN message ELSE after END::text
+FROM (SELECT pg_current_wal_insert_lsn() AS before, pg_logical_emit_message(true, 'walrelay', 'sweep') AS message, ` +
+	`pg_current_wal_insert_lsn() AS after OFFSET 0) f`
 
 // tooSlow reports whether a statement timed out for a reason other than a lock.
 func tooSlow(err error) bool { return postgres.IsTimeout(err) && !postgres.IsLockTimeout(err) }
@@ -151,8 +176,8 @@ func nextRange(ctx context.Context, conn *pgx.Conn, o *table.Outbox, after strin
 	return r, err
 }
 
-// stillPending returns those of the ids whose rows are pending, in polling order.
-func stillPending(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, ids []string) ([]string, error) {
+// StillPending returns those of the ids whose rows are pending, in polling order.
+func StillPending(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, ids []string) ([]string, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}

@@ -25,8 +25,8 @@ func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
 	buffer.Begin(settle.DeadLetterColumns{}, settle.BlockedKeys{}, nil)
 	buffer.SetRowEncoder(func() []byte { return make([]byte, windowBytes) })
 
-	x := &session{
-		scope: &scope{deps: &delivery.Deps{Publisher: idlePublisher{},
+	x := &producer{
+		env: &env{deps: &delivery.Deps{Publisher: idlePublisher{},
 			DeadLetters: delivery.NewDeadLetters(delivery.DeadLetterOptions{Buffer: buffer, Registry: prometheus.NewRegistry(), Log: slog.New(slog.DiscardHandler)})}},
 		window:  new(delivery.Window),
 		tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true}),
