@@ -28,7 +28,7 @@ type IgnoredRows struct {
 
 // Count counts such rows, and warns of the first.
 func (ig *IgnoredRows) Count(rows int, model *table.Model) {
-	ig.counter.Add(float64(rows))
+	ig.counter.Add(rows)
 	if !ig.logged.First("ignored") {
 		return
 	}

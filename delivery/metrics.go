@@ -31,9 +31,9 @@ func NewCounter(opts prometheus.CounterOpts, reg prometheus.Registerer) *Counter
 	return c
 }
 
-func (c *Counter) Inc()          { c.n.Add(1) }
-func (c *Counter) Add(n float64) { c.n.Add(int64(n)) }
-func (c *Counter) Load() int64   { return c.n.Load() }
+func (c *Counter) Inc()        { c.n.Add(1) }
+func (c *Counter) Add(n int)   { c.n.Add(int64(n)) }
+func (c *Counter) Load() int64 { return c.n.Load() }
 
 // View holds the gauge values of the active source.
 type View struct {

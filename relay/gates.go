@@ -98,7 +98,7 @@ func (g *gateWatch) awaitSettings(ctx context.Context) error {
 	var lastError string
 	for g.settings.Waiting() != nil {
 		if g.lifecycle != nil && !time.Now().Before(slotDue) {
-			err := g.lifecycle.ReplaceLostSlot(ctx)
+			err := g.lifecycle.Guard.ReplaceLostSlot(ctx)
 			if err != nil && ctx.Err() == nil && err.Error() != lastError {
 				lastError = err.Error()
 				g.log.Warn("cannot check or recreate the slot while the relay waits", "error", err)

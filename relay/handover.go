@@ -63,14 +63,14 @@ func (m *modeSwitch) adoptUnsettled(ctx context.Context, conn *pgx.Conn, info ta
 // has no backlog. It returns nil when ctx is cancelled, or an error if RELAY_MODE=wal cannot get its slot.
 func (m *modeSwitch) prepareStream(ctx context.Context) error {
 	at := time.Now()
-	if p := m.active.get(); p.why != nil && (!m.lifecycle.WALOnly() || p.why.Cause == postgres.CauseNoProgress) {
+	if p := m.active.get(); p.why != nil && (!m.lifecycle.Deletes.WALOnly() || p.why.Cause == postgres.CauseNoProgress) {
 		at = p.since.Add(m.retry)
 	}
 
-	guard := m.lifecycle.GuardWhilePolling(func() bool { return m.poll.State().Phase == polling.PhasePolling || m.pause.active() })
+	guard := m.lifecycle.Guard.WhilePolling(func() bool { return m.poll.State().Phase == polling.PhasePolling || m.pause.active() })
 	for guard.Until(ctx, func() bool {
 		st := m.poll.State()
-		return st.Phase == polling.PhasePolling && (st.Idle || m.lifecycle.WALOnly()) && m.memory.Latest.MayHaveState() && !time.Now().Before(at)
+		return st.Phase == polling.PhasePolling && (st.Idle || m.lifecycle.Deletes.WALOnly()) && m.memory.Latest.MayHaveState() && !time.Now().Before(at)
 	}) {
 		err := m.prepareSlot(ctx)
 		guard.Reset()

@@ -139,10 +139,10 @@ func (m *modeSwitch) describe(s *monitor.Snapshot) {
 		return
 	}
 
-	s.Slot.Status, s.Slot.OverLimit = m.lifecycle.LastStatus()
+	s.Slot.Status, s.Slot.OverLimit = m.lifecycle.LastKnown.Status()
 	s.SettledLSN = m.wal.Stats().SettledLSN
-	s.Gap = m.lifecycle.LastGap()
+	s.Gap = m.lifecycle.Gaps.Last()
 	s.CommitToAck = m.wal.Latency()
 	s.KeptRows = m.wal.KeptRows()
-	s.WALOnly = m.lifecycle.WALOnly()
+	s.WALOnly = m.lifecycle.Deletes.WALOnly()
 }

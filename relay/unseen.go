@@ -158,7 +158,7 @@ func (u *unseenWatch) check(ctx context.Context, conn *pgx.Conn, info table.Info
 		return time.Minute, err // the count is too costly to repeat soon
 	}
 
-	u.lifecycle.ObserveDeletes(true)
+	u.lifecycle.Deletes.Observe(true)
 	reported := u.missesRows()
 	u.last.Store(&unseenRows{rows: lost, at: time.Now()})
 	if !reported {

@@ -61,7 +61,7 @@ func (l *ledger) approvalDue() time.Duration {
 // published again unless they were confirmed.
 func (l *ledger) confirmsLazily() bool {
 	_, unsettled := l.tracker.SettledPosition()
-	return l.env.defersSettling() && unsettled <= l.progress.covered && !l.env.deletes() && !l.lifecycle.WALOnly()
+	return l.env.defersSettling() && unsettled <= l.progress.covered && !l.env.deletes() && !l.lifecycle.Deletes.WALOnly()
 }
 
 // approve allows the stream to confirm the latest settled LSN, after storing it and checking that

@@ -23,7 +23,7 @@ func markingEnv(deletes bool) (*env, *slotlifecycle.Controller) {
 	marked := &table.Outbox{AfterPublish: checkpoint.Mark, Names: names}
 	deps := &delivery.Deps{Outbox: marked, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
 	lifecycle := slotlifecycle.New(slotlifecycle.Options{Deps: deps, Latest: new(delivery.LatestAdmission), Names: names, Registry: prometheus.NewRegistry()})
-	lifecycle.ObserveDeletes(deletes)
+	lifecycle.Deletes.Observe(deletes)
 	return &env{outbox: deps.Outbox, deps: deps, admission: delivery.Session{Admission: delivery.Admission{HasState: true}}}, lifecycle
 }
 

@@ -45,7 +45,7 @@ type origin struct {
 	protocol1Until pglogrepl.LSN // protocol.until; 0 with protocol 2
 }
 
-// settles reports whether published rows are marked or deleted. Controller.WALOnly tells whether the table can replace the slot.
+// settles reports whether published rows are marked or deleted. slotlifecycle.Deletes.WALOnly tells whether the table can replace the slot.
 func (e *env) settles() bool { return e.outbox.AfterPublish != checkpoint.Keep }
 
 // deletes reports whether published rows are removed.

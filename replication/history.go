@@ -14,7 +14,7 @@ type history struct {
 	resume    *resumeState
 	overlap   *slotlifecycle.Overlap
 	discarded map[checkpoint.Row]bool
-	lifecycle *slotlifecycle.Controller
+	deletes   *slotlifecycle.Deletes
 	lookup    *reread.Lookup
 	logged    logonce.Messages
 
@@ -37,7 +37,7 @@ func (h *history) of(r *streamedRow, txn *txn) (f inputs, err error) {
 	f.deletes = h.env.deletes()
 
 	// If an earlier stream has published and deleted the row, the overlap would blame its absence on the application.
-	ownDelete := f.published && f.deletes && !h.lifecycle.WALOnly()
+	ownDelete := f.published && f.deletes && !h.deletes.WALOnly()
 	if h.copied && !ownDelete {
 		f.polled, err = h.overlap.WasPolled(r.Event, r.ID, r.at, &txn.begin, r.Relation)
 		// The overlap also knows the rows of the checkpoint record, but only in this process. Skipping one would remove it from the next record.

@@ -34,15 +34,15 @@ const (
 // marker decides when and how the acknowledged rows are marked or deleted. It goes through the tracker's unsettled rows in
 // batches, so that locked rows do not hold up those after them. Such a pass begins again after each wait.
 type marker struct {
-	env       *env
-	sql       *pgx.Conn
-	tracker   *checkpoint.Tracker
-	observed  *observed
-	resume    *resumeState
-	ids       *reusedIDs
-	distance  *distance
-	lifecycle *slotlifecycle.Controller
-	handler   *delivery.Outcomes
+	env      *env
+	sql      *pgx.Conn
+	tracker  *checkpoint.Tracker
+	observed *observed
+	resume   *resumeState
+	ids      *reusedIDs
+	distance *distance
+	deletes  *slotlifecycle.Deletes
+	handler  *delivery.Outcomes
 
 	settler  *settle.Settler
 	batch    []checkpoint.Pending
@@ -196,8 +196,8 @@ func (m *marker) applyOutcomes(pending []checkpoint.Pending, outcomes []settle.O
 		settled++
 	}
 
-	m.lifecycle.ObserveDeletes(deleted)
-	m.env.deps.Metrics.Settled.Add(float64(settled))
+	m.deletes.Observe(deleted)
+	m.env.deps.Metrics.Settled.Add(settled)
 	return settled, nil
 }
 

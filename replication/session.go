@@ -79,7 +79,7 @@ func (o *Opening) newSession(stopCtx, abortCtx context.Context) (s *session, err
 	e := o.env
 	s = &session{env: e, control: newControl(stopCtx, abortCtx, o.repl.Conn()), observed: new(observed), resume: o.resume}
 	lookup := reread.NewLookup(abortCtx, o.rereadTable(), e.connectSameServer, func() error { return s.stream.link.resumeReading() })
-	s.overlap, err = o.handover.Complete(stopCtx, lookup)
+	s.overlap, err = o.handover.Complete(lookup)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +127,7 @@ func (o *Opening) newStream(s *session, lookup *reread.Lookup, sampler reread.Sa
 		env: e, tracker: s.tracker, observed: s.observed, ids: s.ids, link: link, producer: producer, lookup: lookup, wait: wait, logged: &src.logged,
 		decoder:  d,
 		txn:      txn{position: outbox.Position{Timeline: o.slot.Moves.Timeline(e.origin.timeline)}},
-		history:  &history{env: e, resume: s.resume, overlap: s.overlap, discarded: src.discarded, lifecycle: lifecycle, lookup: lookup},
+		history:  &history{env: e, resume: s.resume, overlap: s.overlap, discarded: src.discarded, deletes: lifecycle.Deletes, lookup: lookup},
 		ignored:  &ignoredRows{env: e, decoder: d, resume: s.resume, link: link, rows: src.opts.Memory.Ignored, until: &src.ignoredUntil, logged: &src.logged},
 		outdated: reread.NewOutdated(lookup, d.TextRecord),
 		drafts:   reread.NewDrafts(lookup, src.rereading, src.opts.HeldBytes/2),
@@ -135,7 +135,7 @@ func (o *Opening) newStream(s *session, lookup *reread.Lookup, sampler reread.Sa
 	}
 	end = &shutdown{
 		env: e, control: s.control, tracker: s.tracker, approval: s.approval, link: link, rows: rows, window: producer.window,
-		lifecycle: lifecycle, protocol: &src.protocol, beforeStop: src.opts.BeforeStop, settleTimeout: src.opts.SettleTimeout,
+		skipper: lifecycle.Skipper, protocol: &src.protocol, beforeStop: src.opts.BeforeStop, settleTimeout: src.opts.SettleTimeout,
 	}
 	retry := &backgroundRetry{env: e, control: s.control, link: link, producer: producer, work: e.deps.DeadLetters.Diversion.BackgroundRetry}
 
@@ -154,7 +154,7 @@ func (o *Opening) newSettleLoop(s *session, sample reread.SampleCheck) *settleLo
 
 	marker := &marker{
 		env: e, sql: o.sql, tracker: s.tracker, observed: s.observed, resume: s.resume, ids: s.ids, distance: distance,
-		lifecycle: src.opts.Lifecycle, handler: memory.Outcomes,
+		deletes: src.opts.Lifecycle.Deletes, handler: memory.Outcomes,
 		settler: settle.NewSettler(o.sql, e.outbox.SettleTarget(e.info), e.deps.DeadLetters.Buffer), backoff: retryMin,
 	}
 	ledger := &ledger{

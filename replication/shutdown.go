@@ -23,15 +23,15 @@ var errEnded = errors.New("the session has ended")
 
 // shutdown decides when the stream stops reading, completes what is in flight, and determines the session's result.
 type shutdown struct {
-	env       *env
-	control   *control
-	tracker   *checkpoint.Tracker
-	approval  *approval
-	link      *link
-	rows      *rowPath
-	window    *delivery.Window
-	lifecycle *slotlifecycle.Controller
-	protocol  *protocol
+	env      *env
+	control  *control
+	tracker  *checkpoint.Tracker
+	approval *approval
+	link     *link
+	rows     *rowPath
+	window   *delivery.Window
+	skipper  *slotlifecycle.Skipper
+	protocol *protocol
 
 	beforeStop    func(context.Context) // see Options
 	settleTimeout time.Duration
@@ -179,7 +179,7 @@ func (s *shutdown) drainBefore(u *slotlifecycle.Undecodable) error {
 	err := s.drain(drainTimeout)
 	u.Gap.From = s.tracker.Confirmable()
 	if s.tracker.InFlight() == 0 && s.tracker.Unsettled() == 0 && u.Gap.From < u.Gap.To {
-		s.lifecycle.Skip(u)
+		s.skipper.Skip(u)
 	}
 	return errors.Join(u, err)
 }

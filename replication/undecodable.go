@@ -17,7 +17,7 @@ import (
 // classifyStreamError tells whether the next session can skip what the server has failed to decode. An invalid text is before to.
 func classifyStreamError(e *env, lifecycle *slotlifecycle.Controller, err error, to pglogrepl.LSN) error {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
-	recoverable := e.admission.HasState && !lifecycle.WALOnly()
+	recoverable := e.admission.HasState && !lifecycle.Deletes.WALOnly()
 	skip := func(cause string, to pglogrepl.LSN) error {
 		return &slotlifecycle.Undecodable{Gap: state.Gap{Cause: cause, To: to}, ServerStarted: e.origin.serverStarted, Err: err}
 	}
@@ -35,7 +35,7 @@ func classifyStreamError(e *env, lifecycle *slotlifecycle.Controller, err error,
 			Err:    err,
 		}
 	case pg.Code == pgerrcode.UndefinedObject && recoverable: // the publication did not exist at that LSN
-		if to, maySkip := lifecycle.PublicationStart(); maySkip {
+		if to, maySkip := lifecycle.Skipper.PublicationStart(); maySkip {
 			return skip(state.CausePublication, to)
 		}
 	}

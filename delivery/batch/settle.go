@@ -81,7 +81,7 @@ func (p *Publisher) settle(ctx context.Context, rows []checkpoint.Pending, b *Ba
 			}
 		}
 
-		p.table.Deps.Metrics.Settled.Add(float64(n))
+		p.table.Deps.Metrics.Settled.Add(n)
 		p.table.Settled.AddRows(n)
 	}
 

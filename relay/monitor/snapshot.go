@@ -58,7 +58,7 @@ type Snapshot struct {
 	Slot       SlotState   // as last seen by a streaming session
 	SettledLSN pglogrepl.LSN
 	Received   Received
-	WALOnly    bool           // the table does not show every event that waits; see handover.Controller.WALOnly
+	WALOnly    bool           // the table does not show every event that waits; see slotlifecycle.Deletes.WALOnly
 	Gap        *state.Gap     // the last range of undelivered WAL that this process detected
 	OldestRow  checkpoint.Row // first unacknowledged row of the stream; zero if none
 

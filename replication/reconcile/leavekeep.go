@@ -178,7 +178,7 @@ func (k *KeptMarker) awaitRestartLSN(ctx context.Context) error {
 		if err := k.Requests.awaitCheck(ctx); err != nil {
 			return err
 		}
-		if status, _ := k.lifecycle.LastStatus(); slot.Lag(status.Current, status.Restart) <= rereadBytes {
+		if status, _ := k.lifecycle.LastKnown.Status(); slot.Lag(status.Current, status.Restart) <= rereadBytes {
 			break
 		}
 	}

@@ -131,7 +131,7 @@ func (s *Start) SameInserts(ctx context.Context, publication string, until pglog
 
 // Complete follows the session's last change of the phase. It returns the transactions that the stream
 // must not publish again, because they were polled. It fails while the stream must wait after crashes of the server.
-func (s *Start) Complete(ctx context.Context, lookup Lookup) (*Overlap, error) {
+func (s *Start) Complete(lookup Lookup) (*Overlap, error) {
 	s.provisioner.prepared = 0 // even if another relay has completed the handover, because a crash can rewind the slot to that LSN
 	if err := s.crashes.waitError(); err != nil {
 		return nil, err
