@@ -237,14 +237,11 @@ func (c *cluster) readTransactionProtocol(ctx context.Context) transactionProtoc
 		return transactionProtocol{} // checkBrokers has reported them, and waited for those that hang
 	}
 
-	each := make([]transactionProtocol, len(c.brokers))
+	responses := make([]*kmsg.ApiVersionsResponse, len(c.brokers))
 	var group errgroup.Group
 	for i, b := range c.brokers {
-		group.Go(func() error {
-			resp, err := c.apiVersions(ctx, int(b.NodeID))
-			if err == nil {
-				each[i] = protocolOf(resp)
-			}
+		group.Go(func() (err error) {
+			responses[i], err = c.apiVersions(ctx, int(b.NodeID))
 			return err
 		})
 	}
@@ -253,7 +250,8 @@ func (c *cluster) readTransactionProtocol(ctx context.Context) transactionProtoc
 	}
 
 	all := transactionProtocol{supported: true, enabled: true, checksMarkers: true}
-	for _, p := range each {
+	for _, resp := range responses {
+		p := protocolOf(resp)
 		all.supported = all.supported && p.supported
 		all.enabled = all.enabled && p.enabled
 		all.checksMarkers = all.checksMarkers && p.checksMarkers

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -133,14 +134,14 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 	responses, errs := c.ping(ctx, c.client.SeedBrokers())
 	first := slices.IndexFunc(responses, func(m *kmsg.MetadataResponse) bool { return m != nil })
 	if first < 0 {
-		text, refused := c.explainConnect(errs[0])
+		fix, refused := c.explainConnect(errs[0])
 		switch {
 		case refused:
-			c.fail("login", fmt.Sprintf("authentication failed at %s: %v", strings.Join(addresses, ", "), errs[0]), text...)
+			c.fail("login", fmt.Sprintf("authentication failed at %s: %v", strings.Join(addresses, ", "), errs[0]), fix)
 		case len(addresses) == 1:
-			c.fail(check, fmt.Sprintf("%s is unreachable: %v", addresses[0], errs[0]), text...)
+			c.fail(check, fmt.Sprintf("%s is unreachable: %v", addresses[0], errs[0]), fix)
 		default:
-			c.fail(check, fmt.Sprintf("all brokers are unreachable (%s): %v", strings.Join(addresses, ", "), errs[0]), text...)
+			c.fail(check, fmt.Sprintf("all brokers are unreachable (%s): %v", strings.Join(addresses, ", "), errs[0]), fix)
 		}
 		return false
 	}
@@ -151,8 +152,8 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 			responding = append(responding, addresses[i])
 			continue
 		}
-		text, _ := c.explainConnect(err)
-		c.warn(check, fmt.Sprintf("%s is unreachable: %v", addresses[i], err), text...)
+		fix, _ := c.explainConnect(err)
+		c.warn(check, fmt.Sprintf("%s is unreachable: %v", addresses[i], err), fix)
 	}
 	if len(responding) < len(addresses) { // the client would send some of the later requests to the others
 		_ = c.client.UpdateSeedBrokers(responding...) // it has parsed them before
@@ -224,12 +225,9 @@ func (c *cluster) ping(ctx context.Context, to []*kgo.Broker) ([]*kmsg.MetadataR
 }
 
 // explainConnect returns the fix for a connection error and whether the broker rejected the client.
-func (c *cluster) explainConnect(err error) (fix []Step, refused bool) {
+func (c *cluster) explainConnect(err error) (fix Step, refused bool) {
 	advice, refused := c.cfg.Kafka.Explain(err)
-	if advice == "" {
-		advice = "check KAFKA_BROKERS and that the brokers are running"
-	}
-	return []Step{do("%s", advice)}, refused
+	return do("%s", cmp.Or(advice, "check KAFKA_BROKERS and that the brokers are running")), refused
 }
 
 func (c *cluster) login() string {

@@ -84,7 +84,7 @@ func (d *database) checkEmitFunction(ctx context.Context, emitters []migrations.
 // message. It emits messages of its own, and outbox_emit runs as its owner, so both need the privilege.
 func (d *database) checkEmitPrivileges(ctx context.Context, emitters []migrations.Emitter) {
 	const check = "emit privilege"
-	var overloads, tableOwner string
+	var overloads, owner string
 	var public bool
 	var allowed, ordinary []string
 
@@ -96,23 +96,19 @@ SELECT string_agg('pg_catalog.' || oid::regprocedure::text, ', ' ORDER BY oid), 
        ARRAY(SELECT rolname::text FROM pg_roles r, f WHERE used AND has_function_privilege(r.oid, f.oid, 'EXECUTE')),
        ARRAY(SELECT DISTINCT rolname::text FROM pg_roles r, f WHERE NOT rolsuper AND has_function_privilege(r.oid, f.oid, 'EXECUTE') ORDER BY 1),
        (SELECT pg_get_userbyid(relowner)::text FROM pg_class WHERE oid = $1)
-FROM f`, d.server.TableOID).Scan(&overloads, &public, &allowed, &ordinary, &tableOwner)
+FROM f`, d.server.TableOID).Scan(&overloads, &public, &allowed, &ordinary, &owner)
 	if err != nil {
 		d.warn(check, err.Error())
 		return
 	}
 
-	owner := tableOwner
 	user := d.outbox.Database.User
 	if len(emitters) > 0 {
 		owner = emitters[0].Owner
 	}
 
 	grant := func(roles ...string) Step {
-		for i, role := range roles {
-			roles[i] = postgres.Ident(role)
-		}
-		return sql("GRANT EXECUTE ON FUNCTION %s TO %s", overloads, strings.Join(slices.Compact(roles), ", "))
+		return sql("GRANT EXECUTE ON FUNCTION %s TO %s", overloads, postgres.IdentList(slices.Compact(roles)))
 	}
 
 	switch {

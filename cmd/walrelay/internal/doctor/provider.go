@@ -46,8 +46,6 @@ FROM (SELECT array_agg(rolname::text) AS roles FROM pg_roles) r`,
 // decoding returns the steps that enable logical decoding.
 func (p provider) decoding() []Step {
 	switch p {
-	case selfHosted:
-		return []Step{sql("ALTER SYSTEM SET wal_level = 'logical'"), do("restart PostgreSQL")}
 	case rds:
 		return []Step{do("set rds.logical_replication = 1 in the parameter group of the instance, and reboot it")}
 	case aurora:

@@ -2,7 +2,6 @@ package doctor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
@@ -109,19 +107,18 @@ func (d *database) checkReplication(ctx context.Context, r capacity) bool {
 		_, err = conn.Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
 	}
 
-	pg, answered := errors.AsType[*pgconn.PgError](err)
 	switch {
 	case err == nil:
 		d.ok(check, "role %q can replicate; %d of %d walsenders in use", d.outbox.Database.User, r.senders, r.maxSenders)
 		return true
-	case answered && pg.Code == pgerrcode.InsufficientPrivilege:
+	case postgres.HasCode(err, pgerrcode.InsufficientPrivilege):
 		d.noWAL(check, fmt.Sprintf("role %q lacks the REPLICATION attribute", d.outbox.Database.User), d.provider.replication(d.outbox.Database.User)...)
-	case answered && pg.Code == pgerrcode.TooManyConnections && r.maxSenders > 0:
+	case postgres.HasCode(err, pgerrcode.TooManyConnections) && r.maxSenders > 0:
 		d.noWAL(check, fmt.Sprintf("all %d walsenders are in use, and the relay needs one", r.maxSenders),
 			d.provider.setting("max_wal_senders", fmt.Sprint(r.maxSenders+10), true)...)
-	case answered && pg.Code == pgerrcode.TooManyConnections:
+	case postgres.HasCode(err, pgerrcode.TooManyConnections):
 		d.noWAL(check, "max_wal_senders is 0, which disables replication", d.provider.setting("max_wal_senders", "10", true)...)
-	case answered && pg.Code == pgerrcode.SyntaxError:
+	case postgres.HasCode(err, pgerrcode.SyntaxError):
 		d.noWAL(check, "replication commands are rejected, probably because of a connection pooler or proxy", do("point DATABASE_URL directly at PostgreSQL"))
 	default:
 		d.noWALWith(check, err)

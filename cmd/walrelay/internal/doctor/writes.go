@@ -10,7 +10,6 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/commalist"
@@ -55,16 +54,10 @@ func (d *database) probeSettle(ctx context.Context) (table.DryRun, error) {
 // probeFix returns a specific fix if the probe failed because of a missing replica identity or the
 // table's only matching trigger. Otherwise it returns other.
 func (d *database) probeFix(ctx context.Context, err error, other []Step) []Step {
-	pg, answered := errors.AsType[*pgconn.PgError](err)
-	if !answered {
-		return other
-	}
-
-	table := d.outbox.Table.SQL()
-	if pg.Code == pgerrcode.ObjectNotInPrerequisiteState {
+	if postgres.HasCode(err, pgerrcode.ObjectNotInPrerequisiteState) {
 		return d.replicaIdentityFix(ctx)
 	}
-	if !strings.HasPrefix(pg.Code, postgres.ClassPLpgSQL) {
+	if !postgres.HasCode(err, postgres.ClassPLpgSQL) {
 		return other
 	}
 
@@ -83,7 +76,7 @@ func (d *database) probeFix(ctx context.Context, err error, other []Step) []Step
 	}
 
 	return []Step{
-		sql("ALTER TABLE %s DISABLE TRIGGER %s", table, postgres.Ident(names[0])),
+		sql("ALTER TABLE %s DISABLE TRIGGER %s", d.outbox.Table.SQL(), postgres.Ident(names[0])),
 		do("or change the trigger to allow updates of column %s", d.outbox.Columns.PublishedAt),
 	}
 }
