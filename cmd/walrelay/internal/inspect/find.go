@@ -19,11 +19,10 @@ import (
 
 // Candidate is a table that is, or resembles, an outbox.
 type Candidate struct {
-	Table    outbox.Table `json:"-"`
-	Name     string       `json:"table"`
-	Evidence string       `json:"why"`
-	Refused  string       `json:"refused,omitempty"` // why it cannot be published; empty if it can
-	SetUp    bool         `json:"set_up,omitempty"`  // walrelay's tables exist for it
+	Name     string `json:"table"`
+	Evidence string `json:"why"`
+	Refused  string `json:"refused,omitempty"` // why it cannot be published; empty if it can
+	SetUp    bool   `json:"set_up,omitempty"`  // walrelay's tables exist for it
 
 	columns string // names and types, for comparing tables
 	doubt   doubt
@@ -61,7 +60,7 @@ func findCandidates(ctx context.Context, conn *pgx.Conn, environ []string) ([]Ca
 	for _, t := range tables {
 		t.Given = given
 		g := guess.Of(t)
-		c := Candidate{Table: t.Name, Name: t.Name.String(), Evidence: g.Likely(t), Refused: g.Refused, SetUp: slices.Contains(setUp, t.Name), columns: shape(t)}
+		c := Candidate{Name: t.Name.String(), Evidence: g.Likely(t), Refused: g.Refused, SetUp: slices.Contains(setUp, t.Name), columns: shape(t)}
 		switch {
 		case c.Evidence == "":
 			c.Evidence = g.Possibly(t)

@@ -121,8 +121,7 @@ func (g *guesser) givenConditions(variable string) (all []Condition) {
 		}
 		g.addStateColumn(s.Name)
 		if f := g.findings[s.Name]; f.Roles == "" || f.Roles == "state" {
-			f.Roles = "state"
-			f.Evidence = variable
+			g.mapState(s.Name, variable)
 		}
 	}
 

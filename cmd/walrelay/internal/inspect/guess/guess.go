@@ -6,21 +6,19 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/outbox"
 	"walrelay/postgres"
 	"walrelay/postgres/table"
 )
 
-// Guess is the analysis of a table. If Refused is set, the table cannot be published and only Table
-// and Library are filled in.
+// Guess is the analysis of a table. If Refused is set, the table cannot be published, and the only other
+// field that is filled in is Library.
 type Guess struct {
-	Table    outbox.Table `json:"-"`
-	Library  string       `json:"library,omitempty"` // empty if no known library created the table
-	Refused  string       `json:"refused,omitempty"`
-	Columns  []Finding    `json:"columns,omitempty"`
-	Settings []Setting    `json:"settings,omitempty"`
-	Problems []Problem    `json:"problems,omitempty"`
-	Warnings []string     `json:"notes,omitempty"`
+	Library  string    `json:"library,omitempty"` // empty if no known library created the table
+	Refused  string    `json:"refused,omitempty"`
+	Columns  []Finding `json:"columns,omitempty"`
+	Settings []Setting `json:"settings,omitempty"`
+	Problems []Problem `json:"problems,omitempty"`
+	Warnings []string  `json:"notes,omitempty"`
 
 	// How the table tracks publishing. Each field may be empty.
 	Pending         []Condition `json:"-"` // values of one column are ORed, different columns ANDed
@@ -81,8 +79,6 @@ type guesser struct {
 // Of analyses a table.
 func Of(t Table) Guess {
 	g := &guesser{table: &t, library: t.library(), roles: map[Role]columnPath{}, findings: map[string]*Finding{}}
-	g.result.Table = t.Name
-
 	g.result.Library = g.library.name
 	g.result.Columns = make([]Finding, len(t.Columns))
 	for i, c := range t.Columns {
@@ -111,7 +107,7 @@ func Of(t Table) Guess {
 		g.result.Refused = fmt.Sprintf("the payload column is ambiguous (%s): %s", strings.Join(g.payloadCandidates, ", "), choosePayload)
 	}
 	if g.result.Refused != "" {
-		return Guess{Table: t.Name, Library: g.result.Library, Refused: g.result.Refused}
+		return Guess{Library: g.result.Library, Refused: g.result.Refused}
 	}
 
 	g.mapEventID()
@@ -154,9 +150,7 @@ func (g *guesser) assign(r Role, column, fields, why string) {
 	}
 
 	f.Roles += r.label()
-	if f.Evidence == "" {
-		f.Evidence = why
-	}
+	f.Evidence = cmp.Or(f.Evidence, why)
 }
 
 // has reports whether role r is mapped.

@@ -12,10 +12,9 @@ func (g *guesser) rejectUniqueKey() {
 	if _, fixed := g.library.roles[PartitionKey]; fixed || column == "" {
 		return
 	}
-	if !g.table.unique(column) && !(normalise(column) == "eventkey" && g.has(AggregateID)) {
-		return
+	if g.table.unique(column) || (normalise(column) == "eventkey" && g.has(AggregateID)) {
+		g.unassign(PartitionKey, "could also be the key")
 	}
-	g.unassign(PartitionKey, "could also be the key")
 }
 
 // rejectNullAggregateID unmaps a guessed aggregate id that no sampled row has, if another column provides the key.

@@ -212,13 +212,10 @@ func hasSuffix(name string, endings ...string) bool {
 // literal extracts the constant from an expression as pg_get_expr prints it.
 func literal(expression string) (string, bool) {
 	m := constant.FindStringSubmatch(expression)
-	switch {
-	case m == nil:
+	if m == nil {
 		return "", false
-	case m[1] != "" || strings.HasPrefix(expression, "''"):
-		return strings.ReplaceAll(m[1], "''", "'"), true
 	}
-	return m[2], true
+	return cmp.Or(strings.ReplaceAll(m[1], "''", "'"), m[2]), true
 }
 
 var constant = regexp.MustCompile(`^(?:\(*'((?:[^']|'')*)'(?:::.*)?|\(?(-?\d+|true|false)\)?(?:::.*)?)$`)
@@ -245,10 +242,8 @@ func AllowedValues(check string) []string {
 
 	var all []string
 	for _, m := range item.FindAllStringSubmatch(check, -1) {
-		if m[1] != "" {
-			all = append(all, strings.ReplaceAll(m[1], "''", "'"))
-		} else if m[2] != "" {
-			all = append(all, m[2])
+		if value := cmp.Or(strings.ReplaceAll(m[1], "''", "'"), m[2]); value != "" {
+			all = append(all, value)
 		}
 	}
 

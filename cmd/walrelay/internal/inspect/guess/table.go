@@ -150,14 +150,9 @@ func (t *Table) lookup(name string) (Column, bool) {
 }
 
 // normalise removes case and separators, so that event_type, eventType and EventType are equal.
-func normalise(name string) string {
-	return strings.Map(func(r rune) rune {
-		if r == '_' || r == '-' || r == ' ' {
-			return -1
-		}
-		return r
-	}, strings.ToLower(name))
-}
+func normalise(name string) string { return separators.Replace(strings.ToLower(name)) }
+
+var separators = strings.NewReplacer("_", "", "-", "", " ", "")
 
 // unique reports whether the column identifies a row. A partitioned table's unique indexes must
 // include the partition key, so a sequence or uuid in a composite index is accepted there.

@@ -1,6 +1,7 @@
 package guess
 
 import (
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -50,9 +51,7 @@ func (g *guesser) warnUnusedKeysAndHeaders() {
 			setting = "ROUTER_HEADERS"
 		}
 
-		if f.Evidence == "" {
-			f.Evidence = evidence
-		}
+		f.Evidence = cmp.Or(f.Evidence, evidence)
 		g.warnUnless(setting, value, "%s %s, but is not used. %s", c.Name, evidence, advice)
 	}
 }

@@ -1,6 +1,7 @@
 package guess
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -110,9 +111,7 @@ func (g *guesser) warnUnmapped() {
 			f.Evidence = "looks like a due time"
 			g.warn("%s looks like a due time, but rows are published at once. The relay cannot delay events.", c.Name)
 		case !c.is(timestamp, boolean) && destinationName.MatchString(name):
-			if f.Evidence == "" {
-				f.Evidence = "looks like a destination"
-			}
+			f.Evidence = cmp.Or(f.Evidence, "looks like a destination")
 			g.warnUnless("OUTBOX_COLUMN_TOPIC", c.Name,
 				"%s looks like a destination, but is not mapped. If it holds the topic, set OUTBOX_COLUMN_TOPIC=%[1]s. "+
 					"If only some rows are meant for Kafka, select them with OUTBOX_PENDING.", c.Name)
