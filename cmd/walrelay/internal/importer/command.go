@@ -111,11 +111,7 @@ func runImport(cmd *cobra.Command, path, workerPath string) error {
 	}
 
 	fmt.Fprint(cmd.ErrOrStderr(), result.Report())
-	if !result.Identical() {
-		return cli.ErrReported
-	}
-
-	return nil
+	return cli.ExitStatus(result.Identical())
 }
 
 func parseImport(cmd *cobra.Command, path string) (*File, error) {

@@ -43,8 +43,7 @@ var (
 	location    = regexp.MustCompile(`(?i)line \d+(, column \d+)?`)
 )
 
-var errTerraform = errors.New(`this is Terraform, which is not evaluated: import the deployed connector instead, with
-  curl -sSf "$CONNECT_URL/connectors/NAME" | walrelay import debezium -
+var errTerraform = errors.New(`this is Terraform, which is not evaluated: ` + exportConnector + `
 or, for MSK Connect,
   aws kafkaconnect describe-connector --connector-arn ARN | walrelay import debezium -`)
 

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,9 +27,7 @@ func (t *translation) translateReplication(ctx context.Context, pipelines []*pip
 	if err != nil {
 		return err
 	}
-	if existing != "" {
-		plugin = existing
-	}
+	plugin = cmp.Or(existing, plugin)
 
 	obstacle := ""
 	switch {
