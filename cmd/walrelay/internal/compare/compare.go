@@ -121,9 +121,8 @@ func runModes(ctx context.Context, o Options) (*Report, error) {
 	for _, mode := range selected(o.Modes) {
 		o.logf("%s: %s", mode.Name, mode.what)
 		result, err := base.measure(ctx, &mode)
-		var missing *unavailableError
-		switch {
-		case errors.As(err, &missing):
+		switch missing, unavailable := errors.AsType[*unavailableError](err); {
+		case unavailable:
 			o.logf("%s was skipped: %v", mode.Name, missing)
 			r.Skipped = append(r.Skipped, Skipped{mode.Name, missing.Error()})
 			continue

@@ -34,10 +34,9 @@ type shape struct {
 
 // HTML writes the report as a self-contained page.
 func (r *Report) HTML(w io.Writer) error {
-	legend := r.legend()
 	_, err := strings.NewReplacer(
 		"{load}", markup("%s, through each mode in turn. %s, on %s; %s.", r.load(), r.Servers, r.Machine, r.At.Format("2006-01-02 15:04 MST")),
-		"{totals}", r.totals(), "{legend}", legend, "{percentiles}", r.percentiles().draw("curve", "latency by percentile"),
+		"{totals}", r.totals(), "{legend}", r.legend(), "{percentiles}", r.percentiles().draw("curve", "latency by percentile"),
 		"{distribution}", r.distribution().draw("area", "distribution of latency"),
 		"{summary}", r.summary(), "{headings}", r.headings("<th>%s</th>"),
 		"{stages}", r.stageBars(), "{spans}", r.spans(), "{costs}", r.costs(), "{modes}", r.modes(),

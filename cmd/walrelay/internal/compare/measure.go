@@ -26,6 +26,7 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/searchpath"
 	"walrelay/postgres/slot"
+	"walrelay/relay"
 )
 
 // setup is the state shared by the measurements of a run.
@@ -48,12 +49,6 @@ type measurement struct {
 	pad      string
 	journal  *journal
 	log      strings.Builder // the relay's standard error; read it only after the relay has exited
-}
-
-// outboxColumns returns the default column mapping, which the temporary table always uses.
-func outboxColumns() outbox.Columns {
-	return outbox.Columns{ID: "id", EventID: "event_id", AggregateType: "aggregate_type", AggregateID: "aggregate_id", EventType: "event_type",
-		Payload: "payload", Headers: "headers", Topic: "topic", PartitionKey: "partition_key", CreatedAt: "created_at", PublishedAt: "published_at"}
 }
 
 // isOutboxSetting reports whether a setting describes the user's outbox or its routing, and so must
@@ -85,7 +80,7 @@ func (s setup) measure(ctx context.Context, mode *Mode) (result Result, err erro
 
 // create creates the table, the topic, and the publication or trigger that the mode needs.
 func (m *measurement) create(ctx context.Context) error {
-	files, err := migrations.All(migrations.Options{Table: m.table, Columns: outboxColumns(), Publication: m.slot})
+	files, err := migrations.All(migrations.Options{Table: m.table, Columns: relay.DefaultOptions().Outbox.Columns, Publication: m.slot})
 	if err != nil {
 		return err
 	}
