@@ -248,13 +248,11 @@ func awaitReady(ctx, running context.Context, relay *process.Process, conn *pgx.
 			return nil
 		}
 
-		select {
-		case <-ctx.Done():
+		if timing.Sleep(ctx, pollPause) != nil {
 			if running.Err() != nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				return nil // interrupted, or another goroutine reports the failure
 			}
 			return fmt.Errorf("the relay is not ready after %s: %w", readyWait, err)
-		case <-time.After(pollPause):
 		}
 	}
 }
