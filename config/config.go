@@ -142,15 +142,13 @@ func parse(cfg *Config, vars map[string]string, optional []string) Problems {
 // parseError parses vars into cfg and returns the first error, ignoring unset required variables.
 func parseError(cfg any, vars map[string]string) error {
 	err := env.ParseWithOptions(cfg, env.Options{Environment: vars, FuncMap: parsers})
-	var all env.AggregateError
-	if !errors.As(err, &all) {
+	all, ok := errors.AsType[env.AggregateError](err)
+	if !ok {
 		return err
 	}
 
 	for _, err := range all.Errors {
-		var unset env.VarIsNotSetError
-		var empty env.EmptyVarError
-		if !errors.As(err, &unset) && !errors.As(err, &empty) {
+		if !errors.As(err, new(env.VarIsNotSetError)) && !errors.As(err, new(env.EmptyVarError)) {
 			return err
 		}
 	}
@@ -208,8 +206,7 @@ func (s Setting) explain(value string, err error) error {
 	}
 
 	// Strip the library's wrapper, which mentions the Go field.
-	var perr env.ParseError
-	if errors.As(err, &perr) {
+	if perr, ok := errors.AsType[env.ParseError](err); ok {
 		err = perr.Err
 	}
 
