@@ -121,7 +121,7 @@ func (o Options) checkNewTable() error {
 
 // checkNewEventID returns an error if the new table would have no event id.
 func (o Options) checkNewEventID() error {
-	if c := o.Columns; c.EventID != decoder.None && c.EventID != c.ID {
+	if !o.hasOneID() {
 		return nil
 	}
 	return fmt.Errorf("%s would be created, and a new outbox needs an event id column: unset OUTBOX_COLUMN_EVENT_ID, "+

@@ -149,13 +149,9 @@ func (o Options) hasOneID() bool {
 }
 
 func (o Options) validate() error {
-	switch o.Payload {
-	case "", "jsonb", "json", "text", "bytea":
-	default:
-		return fmt.Errorf("payload type %q: choose jsonb, json, text or bytea", o.Payload)
-	}
-
 	switch {
+	case !slices.Contains([]string{"", "jsonb", "json", "text", "bytea"}, o.Payload):
+		return fmt.Errorf("payload type %q: choose jsonb, json, text or bytea", o.Payload)
 	case o.HOT && o.Partitioned:
 		return errors.New("--hot cannot be combined with --partitioned, because polling it needs an identity column: omit one of them")
 	case o.HOT && cmp.Or(o.After, checkpoint.Mark) != checkpoint.Mark:
@@ -283,9 +279,7 @@ func Role(o Options, role, afterPublish string) (string, error) {
 		return "", err
 	}
 
-	switch afterPublish {
-	case "mark", "delete", "keep":
-	default:
+	if !slices.Contains([]string{"mark", "delete", "keep"}, afterPublish) {
 		return "", fmt.Errorf("after publish %q: choose mark, delete or keep", afterPublish)
 	}
 
