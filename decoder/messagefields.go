@@ -24,7 +24,6 @@ type messageFields struct {
 	used     []bool // the event depends on the column, so a wrong value is an error
 	required []bool // it is an id, a type or the payload
 	document []bool // it is a text column for the payload or the headers, which can also take JSON
-	zone     *time.Location
 
 	former   map[string]string // see MessageOptions
 	accepted map[string]bool   // names of fields that are known to have no column
@@ -73,7 +72,7 @@ func newMessageFields(d *Decoder, columns []Column) *messageFields {
 	rel := &row.relation
 	rel.rowShapeErr, _ = rel.shapeErr.(*ShapeError)
 
-	f := &messageFields{row: row, columns: columns, zone: row.zone, values: make([][]byte, len(columns)), buf: []byte{}, accepted: map[string]bool{}}
+	f := &messageFields{row: row, columns: columns, values: make([][]byte, len(columns)), buf: []byte{}, accepted: map[string]bool{}}
 	for i, c := range columns {
 		feeds := func(at columnRef) bool { return at.slot >= 0 && at.slot == rel.slots[i] }
 		fromLSN := c.Name == row.columns[colID] && rel.mapped[colEventID].name != c.Name
@@ -295,7 +294,7 @@ func (f *messageFields) timestamp(i int, text []byte) []byte {
 func (f *messageFields) appendTime(dst []byte, i int, at time.Time) []byte {
 	const layout = "2006-01-02 15:04:05.999999"
 	if f.types[i] == typeTimestamp {
-		return at.In(f.zone).AppendFormat(dst, layout)
+		return at.In(f.row.zone).AppendFormat(dst, layout)
 	}
 	return append(at.UTC().AppendFormat(dst, layout), "+00"...)
 }

@@ -66,11 +66,7 @@ func (d *Decoder) decodeRelation(msg []byte) error {
 	}
 
 	d.row = make([]field, d.relation.width)
-	if d.relation.shapeErr != nil {
-		return d.relation.shapeErr
-	}
-
-	return nil
+	return d.relation.shapeErr
 }
 
 // relationHeader returns the id of a Relation message, whether it has the outbox's name, and the bytes

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -221,12 +222,8 @@ func (d *Decoder) published() bool {
 	for i := range d.relation.pending {
 		at := &d.relation.pending[i]
 		f := d.row[at.slot]
-		holds := false
-		for _, value := range d.more.Open[i].Values {
-			holds = holds || (f.form == formNull) == (value == nil) && bytes.Equal(f.data, value)
-		}
-
-		if !holds {
+		matches := func(value []byte) bool { return (f.form == formNull) == (value == nil) && bytes.Equal(f.data, value) }
+		if !slices.ContainsFunc(d.more.Open[i].Values, matches) {
 			return true
 		}
 	}
