@@ -39,10 +39,8 @@ func (c *columns) require(name, setting string) (int, error) {
 
 // addOptional registers a column that the table need not have, and returns its index.
 func (c *columns) addOptional(name, setting string) int {
-	for i, a := range *c {
-		if a.name == name {
-			return i
-		}
+	if i := slices.IndexFunc(*c, func(a columnRef) bool { return a.name == name }); i >= 0 {
+		return i
 	}
 
 	*c = append(*c, columnRef{name: name, setting: setting, optional: true})
