@@ -32,10 +32,7 @@ func (c *Config) newTopic(name string, minimal bool) kmsg.CreateTopicsRequestTop
 	}
 
 	for _, s := range settings {
-		config := kmsg.NewCreateTopicsRequestTopicConfig()
-		config.Name = s.Name
-		config.Value = kmsg.StringPtr(s.Value)
-		topic.Configs = append(topic.Configs, config)
+		topic.Configs = append(topic.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: s.Name, Value: new(s.Value)})
 	}
 
 	return topic

@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"sync"
@@ -146,14 +147,10 @@ func (f *flusher) beginFlush() bool {
 
 // dueLocked returns the time of the next flush, or the zero time if none is needed.
 func (f *flusher) dueLocked(now time.Time) time.Time {
-	switch {
-	case f.mu.hurried:
+	if f.mu.hurried {
 		return now.Add(f.holdLocked(now))
-	case !f.mu.lingerUntil.IsZero():
-		return f.mu.lingerUntil
-	default:
-		return f.mu.followUpAt
 	}
+	return cmp.Or(f.mu.lingerUntil, f.mu.followUpAt)
 }
 
 // holdLocked returns how much longer a requested flush waits for responses. A flush reaches all brokers, so a slow

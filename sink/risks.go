@@ -41,11 +41,8 @@ type topicLayout struct {
 
 // set records whether the risk is present, and reports whether it is new.
 func (f *riskFlags) set(r risk, present bool) bool {
-	if !present {
-		f[r].Store(false)
-		return false
-	}
-	return !f[r].Swap(true)
+	wasPresent := f[r].Swap(present)
+	return present && !wasPresent
 }
 
 // warnOfRisks logs the new risks of a topic after a successful lookup.

@@ -3,6 +3,7 @@ package sink
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -19,7 +20,6 @@ var topicSettingName = regexp.MustCompile(`^[a-z][a-z0-9._-]*$`)
 // cleanup.policy=compact,delete.
 func (c *TopicConfig) UnmarshalText(text []byte) error {
 	var all TopicConfig
-	seen := make(map[string]bool)
 	for item := range strings.SplitSeq(string(text), ",") {
 		name, value, found := strings.Cut(strings.TrimSpace(item), "=")
 		if !found && len(all) > 0 && name != "" {
@@ -32,11 +32,10 @@ func (c *TopicConfig) UnmarshalText(text []byte) error {
 		if !found || value == "" || !topicSettingName.MatchString(name) {
 			return fmt.Errorf("%q is not a topic setting: write name=value, for instance retention.ms=604800000", strings.TrimSpace(item))
 		}
-		if seen[name] {
+		if slices.ContainsFunc(all, func(s TopicSetting) bool { return s.Name == name }) {
 			return fmt.Errorf("%s is set twice", name)
 		}
 
-		seen[name] = true
 		all = append(all, TopicSetting{name, value})
 	}
 

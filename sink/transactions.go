@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -134,9 +135,7 @@ func (txs *transactions) fail(err error) {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 
-	if txs.mu.err == nil {
-		txs.mu.err = err
-	}
+	txs.mu.err = cmp.Or(txs.mu.err, err)
 }
 
 // flush waits until nothing is outstanding.
@@ -306,10 +305,17 @@ func (txs *transactions) produceTaken(client *kgo.Client) error {
 	}
 
 	txs.unsent = slices.Delete(txs.unsent, 0, n)
-	if len(txs.errs) > 0 {
-		return <-txs.errs
+	return txs.takeError()
+}
+
+// takeError removes and returns the transaction's first failure, or nil if there is none yet.
+func (txs *transactions) takeError() error {
+	select {
+	case err := <-txs.errs:
+		return err
+	default:
+		return nil
 	}
-	return nil
 }
 
 // take moves queued entries into the transaction until it has limit bytes. It returns whether a
@@ -337,10 +343,7 @@ func (txs *transactions) produce(client *kgo.Client, r *kgo.Record, promise func
 }
 
 func (txs *transactions) beginTransaction(client *kgo.Client) error {
-	select {
-	case <-txs.errs: // left over from the previous transaction
-	default:
-	}
+	_ = txs.takeError() // left over from the previous transaction
 
 	txs.route.reset()
 	return client.BeginTransaction()
@@ -418,12 +421,7 @@ func (txs *transactions) await(ctx context.Context, client *kgo.Client) error {
 		}
 	}
 
-	select {
-	case err := <-txs.errs:
-		return err
-	default:
-		return nil
-	}
+	return txs.takeError()
 }
 
 // awaitPromises waits until all promises have been called, with or without an error.

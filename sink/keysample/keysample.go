@@ -61,13 +61,8 @@ func (s *Sample) Add(r *kgo.Record) {
 }
 
 // Candidates returns the partitioners that match every record.
-func (s *Sample) Candidates() (all []sink.Partitioner) {
-	for _, p := range sink.Partitioners() {
-		if s.Matches[p] == s.Records {
-			all = append(all, p)
-		}
-	}
-	return all
+func (s *Sample) Candidates() []sink.Partitioner {
+	return slices.DeleteFunc(sink.Partitioners(), func(p sink.Partitioner) bool { return s.Matches[p] != s.Records })
 }
 
 // Conclusive reports whether the sample has so many keys that a partitioner is unlikely to fit them by chance.
