@@ -99,15 +99,17 @@ func (w *wiring) buildDelivery() (err error) {
 		Cluster: w.cluster, Polls: w.active.polls, PausedTopics: w.pub.Paused,
 	}, w.Registry)
 
-	w.deps = &delivery.Deps{
-		Outbox: w.outbox, Publisher: w.pub, Guarantee: guarantee, Lease: lease, Metrics: delivery.NewMetrics(w.Registry), RowLimit: w.Kafka.RowLimit(),
-		Tables: w.tables, DeadLetters: deadLetters, UnusedDeadLetters: deadletter.For(w.outbox), Log: w.Log,
-	}
+	var tables delivery.Tables = w.tables
+	var unused delivery.UnusedDeadLetters = deadletter.For(w.outbox)
 	if w.member.NoOwnTables {
-		w.deps.Tables = delivery.NoTables{}
-		w.deps.UnusedDeadLetters = delivery.NoTables{}
+		tables = delivery.NoTables{}
+		unused = delivery.NoTables{}
 	}
 
+	w.deps = &delivery.Deps{
+		Outbox: w.outbox, Publisher: w.pub, Guarantee: guarantee, Lease: lease, Metrics: delivery.NewMetrics(w.Registry), RowLimit: w.Kafka.RowLimit(),
+		Tables: tables, DeadLetters: deadLetters, UnusedDeadLetters: unused, Log: w.Log,
+	}
 	w.memory = delivery.NewMemory(w.deps)
 	w.trial = &trial{deps: w.deps, queries: w.queries, open: &w.tables.InTrial}
 	return nil
