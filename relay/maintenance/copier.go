@@ -185,12 +185,7 @@ func (c *copier) copyAll(ctx context.Context, queue *deadletter.CopyQueue) error
 			return nil
 		}
 
-		copies := make([]*pendingCopy, len(batch))
-		for i, row := range batch {
-			copies[i] = &pendingCopy{row: row}
-		}
-
-		err = c.copy(ctx, copies)
+		err = c.copy(ctx, batch)
 		if err := errors.Join(err, queue.MarkDone(ctx, batch)); err != nil {
 			return err
 		}
@@ -198,7 +193,7 @@ func (c *copier) copyAll(ctx context.Context, queue *deadletter.CopyQueue) error
 }
 
 // copy publishes a batch, and searches it for the records that Kafka rejects.
-func (c *copier) copy(ctx context.Context, copies []*pendingCopy) error {
+func (c *copier) copy(ctx context.Context, copies []*deadletter.Copy) error {
 	rejection, err := c.send(ctx, copies...)
 	if err != nil {
 		return err
@@ -207,16 +202,16 @@ func (c *copier) copy(ctx context.Context, copies []*pendingCopy) error {
 		return nil
 	}
 
-	done := func(l *pendingCopy) bool { return l.row.Done }
-	send := func(group []*pendingCopy) (rejection, err error) { return c.send(ctx, group...) }
-	reject := func(l *pendingCopy, rejection error) error { return c.reject(ctx, l, rejection) }
+	done := func(l *deadletter.Copy) bool { return l.Done }
+	send := func(group []*deadletter.Copy) (rejection, err error) { return c.send(ctx, group...) }
+	reject := func(l *deadletter.Copy, rejection error) error { return c.reject(ctx, l, rejection) }
 	return delivery.Bisect(slices.DeleteFunc(slices.Clone(copies), done), send, reject, done)
 }
 
 // reject retries an invalid copy without its value, and skips it if Kafka rejects that too.
-func (c *copier) reject(ctx context.Context, l *pendingCopy, rejection error) (err error) {
-	if l.row.HasValue {
-		l.row.HasValue = false
+func (c *copier) reject(ctx context.Context, l *deadletter.Copy, rejection error) (err error) {
+	if l.HasValue {
+		l.HasValue = false
 		rejection, err = c.send(ctx, l)
 	}
 	if err != nil {
@@ -227,39 +222,41 @@ func (c *copier) reject(ctx context.Context, l *pendingCopy, rejection error) (e
 	}
 
 	c.log.Warn("the dead-letter topic rejected a copy even without its value; the row remains in the dead-letter table",
-		"topic", c.topic, "event_id", l.row.Event.ID.String(), "error", rejection)
+		"topic", c.topic, "event_id", l.Event.ID.String(), "error", rejection)
 	c.failures.count.Inc()
-	l.row.Done = true
+	l.Done = true
 	return nil
 }
 
 // send produces the copies and waits for the results. rejection is set if Kafka rejected a batch for
 // the content of a record.
-func (c *copier) send(ctx context.Context, copies ...*pendingCopy) (rejection, err error) {
-	for _, l := range copies {
-		l.ack = make(ackChannel, 1)
+func (c *copier) send(ctx context.Context, copies ...*deadletter.Copy) (rejection, err error) {
+	acks := make([]ackChannel, len(copies))
+	for i, l := range copies {
+		acks[i] = make(ackChannel, 1)
 		e := c.sink.Acquire()
-		e.Record.FillDeadLetter(c.topic, &l.row.Event, l.row.Cause, l.row.HasValue)
-		if err := c.sink.Send(ctx, e, l.ack, 0); err != nil {
-			l.ack <- err
+		e.Record.FillDeadLetter(c.topic, &l.Event, l.Cause, l.HasValue)
+		if err := c.sink.Send(ctx, e, acks[i], 0); err != nil {
+			acks[i] <- err
 		}
 	}
 
-	for _, l := range copies {
+	for i, l := range copies {
+		var result error
 		select {
-		case l.err = <-l.ack:
+		case result = <-acks[i]:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 
 		switch {
-		case l.err == nil:
-			l.row.Done = true
+		case result == nil:
+			l.Done = true
 			c.copied.Inc()
-		case sink.Classify(l.err) == sink.Row && !errors.Is(l.err, kerr.InvalidTopicException): // an invalid topic is not the row's fault
-			rejection = l.err
+		case sink.Classify(result) == sink.Row && !errors.Is(result, kerr.InvalidTopicException): // an invalid topic is not the row's fault
+			rejection = result
 		default:
-			err = l.err
+			err = result
 		}
 	}
 
@@ -270,10 +267,3 @@ func (c *copier) send(ctx context.Context, copies ...*pendingCopy) (rejection, e
 type ackChannel chan error
 
 func (a ackChannel) Acked(_ uint64, err error) { a <- err }
-
-// pendingCopy is a copy in flight.
-type pendingCopy struct {
-	row *deadletter.Copy
-	ack ackChannel
-	err error // result of the last attempt
-}

@@ -84,18 +84,16 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 	return c, reader
 }
 
-func newPendingCopy(key, payload string) *pendingCopy {
-	return &pendingCopy{
-		row: &deadletter.Copy{Event: outbox.Event{AggregateID: []byte(key), Payload: []byte(payload)}, Cause: router.DeadLetter{Reason: "poison"}, HasValue: true},
-	}
+func newCopy(key, payload string) *deadletter.Copy {
+	return &deadletter.Copy{Event: outbox.Event{AggregateID: []byte(key), Payload: []byte(payload)}, Cause: router.DeadLetter{Reason: "poison"}, HasValue: true}
 }
 
 // A rejected copy is retried without its value and then skipped. Neither blocks other copies.
 func TestCopiesThatKafkaRefuses(t *testing.T) {
 	c, reader := newTestCopier(t, func(batch []byte) bool { return strings.Contains(string(batch), "refused") })
-	copies := []*pendingCopy{
-		newPendingCopy("a", "first"), newPendingCopy("b", strings.Repeat("x", 3000)), newPendingCopy("c", "refused"),
-		newPendingCopy("refused", "d"), newPendingCopy("e", "last"),
+	copies := []*deadletter.Copy{
+		newCopy("a", "first"), newCopy("b", strings.Repeat("x", 3000)), newCopy("c", "refused"),
+		newCopy("refused", "d"), newCopy("e", "last"),
 	}
 
 	ctx, done := context.WithTimeout(t.Context(), time.Minute)
@@ -105,8 +103,8 @@ func TestCopiesThatKafkaRefuses(t *testing.T) {
 	}
 
 	for _, l := range copies {
-		if !l.row.Done {
-			t.Errorf("the copy with key %s is not done", l.row.Event.AggregateID)
+		if !l.Done {
+			t.Errorf("the copy with key %s is not done", l.Event.AggregateID)
 		}
 	}
 
