@@ -23,7 +23,7 @@ func (s *Schema) addedSQL(alias string, a attribute) string {
 		value = s.substituteEventIDSQL(alias, a)
 	}
 
-	if same, err := s.store.sameRowAs(s, s.info, alias); err == nil { // the array tells a NULL from a missing row
+	if same, err := s.store.sameRowSQL(s, s.info, alias); err == nil { // the array tells a NULL from a missing row
 		value = fmt.Sprintf("(coalesce((select array[%s] from %s t where %s limit 1), array[%s]))[1]",
 			printSQL("t."+postgres.Ident(a.Name)), s.store.outbox.Table.SQL(), same, value)
 	}

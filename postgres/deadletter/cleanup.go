@@ -24,7 +24,7 @@ func (st Store) Purge(ctx context.Context, conn *pgx.Conn, info table.Info, sche
 	if st.outbox.AfterPublish != checkpoint.Delete {
 		// Keep a discarded dead letter as long as its outbox row exists and does not show the discard, as is the case with
 		// keep and after leaving it. Otherwise walrelay audit would report that row as missing from Kafka.
-		same, err := st.sameRow(&schema, info)
+		same, err := st.sameRowSQL(&schema, info, "d")
 		if err != nil {
 			return err
 		}

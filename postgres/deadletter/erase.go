@@ -75,7 +75,7 @@ func (st Store) Erase(ctx context.Context, conn *pgx.Conn, info table.Info, keep
 // eraseSQL returns the statements that find and that clear a batch of a Range. $3 is the retention. They are separate,
 // so that a role needs UPDATE only if there is something to clear.
 func (st Store) eraseSQL(schema *Schema, info table.Info) (find, erase string, err error) {
-	same, err := st.sameRow(schema, info)
+	same, err := st.sameRowSQL(schema, info, "d")
 	if err != nil {
 		return "", "", err
 	}

@@ -77,11 +77,8 @@ func (s *Schema) checkValues(ctx context.Context, conn *pgx.Conn, k keyColumn, v
 
 	value := "v::" + k.Type
 	stored := convertSQL(value, k.outbox, k.deadLetter)
-	switch {
-	case k.goesToRest():
+	if k.goesToRest() {
 		stored = "nullif(v, v)"
-	case stored == "":
-		stored = "v"
 	}
 
 	var lost bool

@@ -67,7 +67,7 @@ func (st Store) RetriedRows(ctx context.Context, conn *pgx.Conn, info table.Info
 		list = append(list, fmt.Sprintf("%s as walrelay_%d", schema.valueSQL("d", c.Name), i))
 	}
 
-	same, err := st.sameRow(&schema, info)
+	same, err := st.sameRowSQL(&schema, info, "d")
 	if err != nil {
 		return r, err
 	}
@@ -102,7 +102,7 @@ func (st Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, info table.I
 		return "", err
 	}
 
-	same, err := st.sameRow(&table, info)
+	same, err := st.sameRowSQL(&table, info, "d")
 	if err != nil {
 		return "", err
 	}
@@ -120,7 +120,7 @@ type OutboxRow struct {
 // OutboxRow returns the outbox row of a dead letter, or nil if it was deleted, the event is a logical
 // message, or the outbox is unreadable.
 func (a *Admin) OutboxRow(ctx context.Context, deadLetter int64) (*OutboxRow, error) {
-	same, err := For(&a.outbox).sameRow(&a.schema, a.info)
+	same, err := For(&a.outbox).sameRowSQL(&a.schema, a.info, "d")
 	if err != nil {
 		return nil, err
 	}
@@ -149,13 +149,8 @@ func (a *Admin) OutboxRow(ctx context.Context, deadLetter int64) (*OutboxRow, er
 	return row, nil
 }
 
-// sameRow returns the SQL condition that dead letter d belongs to outbox row t.
-func (st Store) sameRow(table *Schema, info table.Info) (string, error) {
-	return st.sameRowAs(table, info, "d")
-}
-
-// sameRowAs is sameRow for a dead letter with another alias.
-func (st Store) sameRowAs(table *Schema, info table.Info, alias string) (string, error) {
+// sameRowSQL returns the condition that the dead letter with an alias belongs to outbox row t.
+func (st Store) sameRowSQL(table *Schema, info table.Info, alias string) (string, error) {
 	var equal []string
 	for _, key := range slices.Compact([]settle.Key{info.Model.Keys.ID, info.Model.Keys.SecondaryKey}) {
 		if column, paired := table.pairs[key.Name]; paired {

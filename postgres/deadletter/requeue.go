@@ -96,7 +96,7 @@ func (a *Admin) requeueChunk(ctx context.Context, sql requeueStatements, chunk [
 
 // requeueSQL takes all values from the dead letter, which is a copy of the row from before its mark.
 func (a *Admin) requeueSQL(ctx context.Context) (sql requeueStatements, err error) {
-	same, err := For(&a.outbox).sameRow(&a.schema, a.info)
+	same, err := For(&a.outbox).sameRowSQL(&a.schema, a.info, "d")
 	if err != nil {
 		return sql, err
 	}

@@ -120,10 +120,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 	schema.KeyFormat = schema.keyFormat(conn.PgConn().ParameterStatus("server_encoding"))
 
 	schema.Keys.ID.Name = schema.Writes.ID
-	if event, paired := schema.pairs[info.Model.Keys.SecondaryKey.Name]; paired {
-		schema.Keys.SecondaryKey.Name = event.Name
-		schema.Writes.EventID = event.Name
-	}
+	schema.Writes.EventID = schema.pairs[info.Model.Keys.SecondaryKey.Name].Name
+	schema.Keys.SecondaryKey.Name = schema.Writes.EventID
 
 	schema.Writes.Open = info.Model.PendingSQL("(w.o)")
 	schema.Writes.Unique = postgres.Ident(schema.Writes.ID)
