@@ -146,7 +146,7 @@ func (o *Outbox) ExplainSettleError(err error) error {
 
 	cause := ""
 	remedy := ""
-	switch class := pg.Code[:2]; {
+	switch {
 	case pg.Code == pgerrcode.ObjectNotInPrerequisiteState:
 		remedy = "a publication sends the table's updates or deletes: give the table a primary key, or run" +
 			postgres.ShowSQL("ALTER TABLE %s REPLICA IDENTITY FULL", o.Table.SQL())
@@ -162,9 +162,8 @@ func (o *Outbox) ExplainSettleError(err error) error {
 			"), including on tables that triggers write to"
 	case postgres.IsUnresolvedInFunction(err):
 		remedy = postgres.OwnPathAdvice + "; otherwise create the missing object, or change the trigger or constraint"
-	case class == postgres.ClassPLpgSQL, class == postgres.ClassIntegrityConstraint, class == postgres.ClassCheckOption,
-		class == postgres.ClassDataException, class == postgres.ClassSyntaxOrAccessRule, class == postgres.ClassFeatureNotSupported,
-		class == postgres.ClassExternalRoutine, class == postgres.ClassExternalInvocation:
+	case postgres.HasCode(err, postgres.ClassPLpgSQL, postgres.ClassIntegrityConstraint, postgres.ClassCheckOption, postgres.ClassDataException,
+		postgres.ClassSyntaxOrAccessRule, postgres.ClassFeatureNotSupported, postgres.ClassExternalRoutine, postgres.ClassExternalInvocation):
 		remedy = fmt.Sprintf("change the trigger, rule or constraint that rejects the statement (see \\d %s in psql)", o.Table)
 	default:
 		return err

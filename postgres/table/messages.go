@@ -40,12 +40,9 @@ FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid LEFT JOIN pg_attrd
      LATERAL (SELECT coalesce(pg_get_expr(d.adbin, d.adrelid), t.typdefault)) e (text)
 WHERE a.attrelid = $1 AND a.attnum > 0 ORDER BY a.attnum`, info.TableOID, literal)
 
-	var columns []MessageColumn
-	var c MessageColumn
-	err := rows.ForEach([]any{&c.Name, &c.notNullDomain, &c.generated, &c.Initial, &c.Computed}, func() error {
-		columns = append(columns, c)
-		c = MessageColumn{}
-		return nil
+	columns, err := postgres.Collect(rows, func(row pgx.CollectableRow) (c MessageColumn, err error) {
+		err = row.Scan(&c.Name, &c.notNullDomain, &c.generated, &c.Initial, &c.Computed)
+		return c, err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read the columns of %s: %w", o.Table, err)

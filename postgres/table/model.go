@@ -61,20 +61,21 @@ func (m Model) inStatusSQL(s rowstatus.Column, row string) string {
 	return "(" + strings.Join(terms, " OR ") + ")"
 }
 
-// PendingSQL returns the SQL condition that a row is not marked. row is an optional table alias.
-func (m Model) PendingSQL(row string) string {
+// allInStatusSQL returns the conjunction of inStatusSQL for the columns.
+func (m Model) allInStatusSQL(columns []rowstatus.Column, row string) string {
 	var all []string
-	for _, s := range m.pending {
+	for _, s := range columns {
 		all = append(all, m.inStatusSQL(s, row))
 	}
+	return cmp.Or(strings.Join(all, " AND "), "true")
+}
 
-	switch {
-	case len(all) > 0:
-		return strings.Join(all, " AND ")
-	case m.publishedAt != "":
+// PendingSQL returns the SQL condition that a row is not marked. row is an optional table alias.
+func (m Model) PendingSQL(row string) string {
+	if len(m.pending) == 0 && m.publishedAt != "" {
 		return m.inStatusSQL(rowstatus.Column{Name: m.publishedAt, Values: []*string{nil}}, row)
 	}
-	return "true"
+	return m.allInStatusSQL(m.pending, row)
 }
 
 // SettleTarget describes the table for a settle.Settler.

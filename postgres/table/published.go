@@ -13,11 +13,7 @@ import (
 // OwnSQL returns the SQL condition that a row belongs to this relay, whether or not it is published. It consists of the
 // conditions of OUTBOX_PENDING that do not change, such as destination=kafka. row is an optional table alias.
 func (m Model) OwnSQL(row string) string {
-	var all []string
-	for _, s := range m.own {
-		all = append(all, m.inStatusSQL(s, row))
-	}
-	return cmp.Or(strings.Join(all, " AND "), "true")
+	return m.allInStatusSQL(m.own, row)
 }
 
 // ownConditions returns the conditions of OwnSQL. A time, such as the end of a lease, also tells a row's stage.

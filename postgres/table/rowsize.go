@@ -1,6 +1,7 @@
 package table
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -72,10 +73,7 @@ func (s *RowSize) Projection(limit int) Projection {
 }
 
 func sumSQL(terms []string) string {
-	if len(terms) == 0 {
-		return "0"
-	}
-	return strings.Join(terms, " + ")
+	return cmp.Or(strings.Join(terms, " + "), "0")
 }
 
 // BatchSQL returns the FROM items o and l for List, with the first rows of a query, up to the one with

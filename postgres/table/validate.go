@@ -62,10 +62,7 @@ func (o *Outbox) CheckSchema(info Info) error {
 
 // CheckPrivileges checks that the role can settle the rows that it publishes.
 func (o *Outbox) CheckPrivileges(info Info) error {
-	var all []error
-	if err := o.CheckSchema(info); err != nil {
-		all = append(all, err)
-	}
+	all := []error{o.CheckSchema(info)}
 
 	update := "UPDATE"
 	if info.HasPublishedAt {
