@@ -50,15 +50,12 @@ type Holders struct {
 
 // ReadHolders returns the locks of a table that are taken. Each is briefly free between sessions.
 func ReadHolders(ctx context.Context, conn *pgx.Conn, tableOID uint32) (Holders, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-
-	rows, _ := conn.Query(ctx, `/* walrelay:lock-holders */
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:lock-holders */
 		SELECT l.objid::bigint & 255, l.objid::bigint >> 8 & 255 FROM pg_locks l
 		WHERE l.database = (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid
 			AND l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted AND l.mode = 'ExclusiveLock'
 			AND (l.classid::bigint << 32 | l.objid::bigint) >> 16 = $1`, key(tableOID)>>16)
-	ids, err := pgx.CollectRows(rows, pgx.RowToStructByPos[shard.ID])
+	ids, err := postgres.Collect(rows, pgx.RowToStructByPos[shard.ID])
 	if err != nil {
 		return Holders{}, fmt.Errorf("check for active relays: %w", err)
 	}
