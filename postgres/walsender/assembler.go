@@ -299,11 +299,7 @@ func (a *Assembler) abort(xid, aborted uint32) {
 	a.release(t.messages[from:])
 	clear(t.unwanted)
 
-	for sub, first := range t.first {
-		if first >= from {
-			delete(t.first, sub)
-		}
-	}
+	maps.DeleteFunc(t.first, func(_ uint32, first int) bool { return first >= from })
 	t.messages = slices.Delete(t.messages, from, len(t.messages))
 }
 
