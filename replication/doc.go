@@ -6,13 +6,15 @@
 // package slotlifecycle, lets a resumer decide where to resume, and assembles the session (session.go). A session has two
 // goroutines. If either fails, both end, and the next session has new connections and new parts.
 //
-// The stream goroutine owns the replication connection. Its loop is stream.step:
+// The stream goroutine owns the replication connection. Its loop is stream.step. Each part uses only those above it, apart from
+// two callbacks that stream.run passes down:
 //
+//	producer         sends rows to Kafka, and receives the acknowledgements on the client's goroutine
 //	link             reads messages, and sends keepalives and status updates
-//	rowPath          decodes each row, and decides what to do with it
-//	history          knows what earlier sessions, polls and operators have done with the row
-//	producer         sends it to Kafka, and receives the acknowledgement on the client's goroutine
+//	history          knows what earlier sessions, polls and operators have done with a row
+//	txnReader        follows the transactions
 //	shutdown         reacts to interrupts, and drains the session when it ends
+//	rowPath          decodes each row, and decides what to do with it
 //	backgroundRetry  publishes dead letters between the rows
 //
 // The settle goroutine owns the SQL connection. Its loop is settleLoop.step:

@@ -7,7 +7,6 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/decoder"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/walsender"
 )
@@ -178,35 +177,23 @@ func (s *shutdown) idleTo(lsn pglogrepl.LSN, deadline time.Time) bool {
 		if time.Since(began) > busyTimeout && (at < s.target || slot.Lag(lsn, at) > catchUpBytes) {
 			return false
 		}
-		if time.Now().After(deadline) || s.link.wire.SetReadDeadline(time.Now().Add(finalPause)) != nil {
+		if time.Now().After(deadline) {
 			return false
 		}
 
-		typ, msg, large, err := s.link.assembler.Next()
-		s.link.wire.Discard(large)
-		if typ == 0 && errors.Is(err, walsender.ErrDeadline) && s.link.sendStatus(true) == nil {
-			continue
-		}
-		if err == nil && typ == walsender.CopyData && isBeginOrCommit(msg) && s.rows.handle(msg) == nil {
-			continue // PostgreSQL 14 sends empty transactions
-		}
-		if err != nil || typ != walsender.CopyData || len(msg) == 0 || msg[0] != walsender.PrimaryKeepalive {
+		switch msg, ok := s.link.poll(finalPause); {
+		case !ok:
 			return false
-		}
-
-		end, _, err := walsender.ParseKeepalive(msg)
-		if err != nil {
+		case msg == nil, s.txns.passEmpty(msg): // PostgreSQL 14 sends empty transactions
+		case msg[0] != walsender.PrimaryKeepalive:
 			return false
+		default:
+			end, _, err := walsender.ParseKeepalive(msg)
+			if err != nil {
+				return false
+			}
+			s.tracker.Idle(end)
 		}
-		s.tracker.Idle(end)
 	}
 	return true
-}
-
-func isBeginOrCommit(msg []byte) bool {
-	if len(msg) <= walsender.HeaderLen || msg[0] != walsender.XLogData {
-		return false
-	}
-	kind := decoder.Kind(msg[walsender.HeaderLen])
-	return kind == decoder.KindBegin || kind == decoder.KindCommit
 }

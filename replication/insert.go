@@ -73,13 +73,13 @@ func (p *rowPath) insert(ev *outbox.Event, fault *decoder.RowError) error {
 		if fault != nil && !p.decoder.Outdated() {
 			fault = nil
 		}
-		if err := p.ignored.note(ev, fault, &p.txn); err != nil {
+		if err := p.ignored.note(ev, fault, &p.txns.current); err != nil {
 			return err
 		}
 	}
 
-	r := streamedRow{Row: reread.Row{Event: ev, Fault: fault, XID: p.txn.begin.XID}, at: p.txn.position}
-	p.txn.position.Ordinal++
+	r := streamedRow{Row: reread.Row{Event: ev, Fault: fault, XID: p.txns.current.begin.XID}, at: p.txns.current.position}
+	p.txns.current.position.Ordinal++
 	known, err := p.examine(&r)
 	if err != nil {
 		return err
@@ -113,12 +113,12 @@ func (p *rowPath) examine(r *streamedRow) (inputs, error) {
 	}
 	if settled || r.isNoEvent() { // the table's version may be no event either
 		if p.ids != nil && r.Event != nil {
-			p.history.resume.forget(p.ids.rowOf(r.Event, &p.txn.begin), r.XID)
+			p.history.resume.forget(p.ids.rowOf(r.Event, &p.txns.current.begin), r.XID)
 		}
 		return inputs{settled: settled, noEvent: r.isNoEvent()}, nil
 	}
 
-	known, err := p.history.of(r, &p.txn)
+	known, err := p.history.of(r, &p.txns.current)
 	if err != nil {
 		return known, err
 	}
@@ -137,7 +137,7 @@ func (p *rowPath) examine(r *streamedRow) (inputs, error) {
 
 // identify sets r.ID. If the row predates a change of the columns, it replaces it with the table's version.
 func (p *rowPath) identify(r *streamedRow) error {
-	begin := &p.txn.begin
+	begin := &p.txns.current.begin
 	p.producer.window.KeepOrder(r.Event)
 	r.ID = p.ids.rowOf(r.Event, begin)
 	r.Relation = p.decoder.RelationID()
@@ -147,7 +147,7 @@ func (p *rowPath) identify(r *streamedRow) error {
 	}
 
 	if r.Outdated {
-		if p.txn.live {
+		if p.txns.current.live {
 			return delivery.ErrColumnsChanged
 		}
 		if err := p.outdated.Refresh(&r.Row); err != nil {
@@ -170,7 +170,7 @@ func (p *rowPath) completeDraft(r *streamedRow) error {
 		return nil
 	}
 
-	backlog := p.link.hasWaited(p.txn.begin.CommitTime) || !p.txn.live
+	backlog := p.link.hasWaited(p.txns.current.begin.CommitTime) || !p.txns.current.live
 	for {
 		retryAfter, err := comparison.Try(&r.Row, backlog)
 		if retryAfter == 0 {
@@ -180,7 +180,7 @@ func (p *rowPath) completeDraft(r *streamedRow) error {
 
 		due := make(chan struct{})
 		time.AfterFunc(retryAfter, func() { close(due) })
-		if err := p.wait(func() bool { return false }, due); err != nil {
+		if err := p.shutdown.wait(func() bool { return false }, due); err != nil {
 			return err
 		}
 	}
@@ -200,11 +200,11 @@ func (p *rowPath) publish(r *streamedRow) (err error) {
 	if rejection == nil {
 		r.Event.Position = r.at
 		p.sampler.Offer(&r.Row)
-		if p.txn.live && p.observed.firstLive.Load() == 0 {
+		if p.txns.current.live && p.observed.firstLive.Load() == 0 {
 			p.observed.firstLive.Store(token)
 		}
 
-		rejection, err = p.producer.produce(r, token, p.txn.begin.CommitTime)
+		rejection, err = p.producer.produce(r, token, p.txns.current.begin.CommitTime)
 		if err != nil || rejection == nil {
 			return err
 		}

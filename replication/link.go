@@ -14,8 +14,6 @@ import (
 	"walrelay/postgres"
 	"walrelay/postgres/slot"
 	"walrelay/postgres/walsender"
-	"walrelay/replication/reread"
-	"walrelay/replication/slotlifecycle"
 )
 
 // closeCheckInterval is how often a session that is not reading checks whether the server has
@@ -25,21 +23,19 @@ const closeCheckInterval = 200 * time.Millisecond
 // link is the replication connection. Whenever the stream goroutine reads or waits, link sends the status updates that are due,
 // and renews the lease. The read deadline is its timer.
 type link struct {
-	env       *env
-	control   *control
-	tracker   *checkpoint.Tracker
-	approval  *approval
-	overlap   *slotlifecycle.Overlap
-	room      *checkpoint.Waiter // a row was acknowledged or settled
-	producer  *producer
-	lookup    *reread.Lookup
-	rereading *reread.Memory
-	status    *status
-	timeout   time.Duration // wal_sender_timeout
+	env      *env
+	control  *control
+	tracker  *checkpoint.Tracker
+	approval *approval
+	room     *checkpoint.Waiter // a row was acknowledged or settled
+	producer *producer
+	status   *status
+	timeout  time.Duration // wal_sender_timeout
 
 	wire      *walsender.Stream
 	assembler *walsender.Assembler // all messages that are acted on are read through it
 	backlog   backlog
+	onTick    func(now time.Time)
 
 	received     pglogrepl.LSN // highest LSN received
 	confirmed    pglogrepl.LSN // in the last status update that was sent
@@ -57,18 +53,15 @@ type link struct {
 	unanswered     bool // the walsender has not responded to that
 }
 
-// attach takes the connection after START_REPLICATION. Of the transactions in progress, it holds up to heldBytes of the wanted tables.
-func (l *link) attach(wire *walsender.Stream, heldBytes int, wanted func(relation []byte) bool) {
+// attach takes the connection after START_REPLICATION.
+func (l *link) attach(wire *walsender.Stream, o walsender.AssemblerOptions) {
 	l.wire = wire
-	l.assembler = walsender.NewAssembler(wire, walsender.AssemblerOptions{
-		Limit: heldBytes, Wanted: wanted,
-		VerifySubtransactions: func(xids []uint32) error { return verifySubtransactions(l.lookup, xids) },
-		VerifyNoRollback:      func(xid uint32) error { return verifyNoRollback(l.lookup, xid) },
-	})
+	l.assembler = walsender.NewAssembler(wire, o)
 }
 
-// begin reports that the session streams, and sends the first status update.
-func (l *link) begin() error {
+// begin reports that the session streams, and sends the first status update. onTick runs before each periodic one.
+func (l *link) begin(onTick func(now time.Time)) error {
+	l.onTick = onTick
 	now := time.Now()
 	l.lastReceived = now
 	l.env.deps.Lease.Renew(now, l.env.statusInterval, l.timeout)
@@ -96,6 +89,21 @@ func (l *link) next() (typ byte, msg []byte, large, omitted int, err error) {
 	return typ, msg, large, l.assembler.Omitted(), err
 }
 
+// poll returns the next CopyData message for a stream that no longer takes rows. If none arrives in time, it requests a keepalive
+// and returns nil. ok is false after an error or any other message.
+func (l *link) poll(wait time.Duration) (msg []byte, ok bool) {
+	if l.wire.SetReadDeadline(time.Now().Add(wait)) != nil {
+		return nil, false
+	}
+
+	typ, msg, large, err := l.assembler.Next()
+	l.wire.Discard(large)
+	if typ == 0 && errors.Is(err, walsender.ErrDeadline) {
+		return nil, l.sendStatus(true) == nil
+	}
+	return msg, err == nil && typ == walsender.CopyData && len(msg) > 0
+}
+
 // data returns the pgoutput message in an XLogData message.
 func (l *link) data(msg []byte) ([]byte, error) {
 	data, err := l.wire.Data(msg)
@@ -116,6 +124,9 @@ func (l *link) hasWaited(committed time.Time) bool {
 	l.observeBacklog()
 	return l.backlog.includes(committed)
 }
+
+// isCurrent reports whether the server has nothing more to send.
+func (l *link) isCurrent() bool { return !l.wire.Behind() || l.keepaliveLSN == l.received }
 
 func (l *link) notice(n *pgconn.Notice) {
 	l.env.log.Warn("notice from PostgreSQL", "severity", n.Severity, "message", n.Message, "detail", n.Detail)

@@ -24,13 +24,17 @@ type producer struct {
 	resume  *resumeState
 	window  *delivery.Window
 	probe   latencyProbe
+	wait    delivery.WaitFunc
 }
 
-func newProducer(e *env, c *control, tracker *checkpoint.Tracker, resume *resumeState, isolation *delivery.Isolation, wait delivery.WaitFunc) *producer {
+func newProducer(e *env, c *control, tracker *checkpoint.Tracker, resume *resumeState, isolation *delivery.Isolation) *producer {
 	p := &producer{env: e, control: c, tracker: tracker, resume: resume}
-	p.window = delivery.NewWindow(e.deps, isolation, e.admission, tracker, p, wait)
+	p.window = delivery.NewWindow(e.deps, isolation, e.admission, tracker, p, func(cond func() bool, also <-chan struct{}) error { return p.wait(cond, also) })
 	return p
 }
+
+// begin precedes the first row. The window calls wait if it blocks in the middle of one, which must not stall the connection.
+func (p *producer) begin(wait delivery.WaitFunc) { p.wait = wait }
 
 // hasRoom reports whether the window can take another row. If not, the stream is not read, which
 // applies back-pressure to the server.

@@ -6,14 +6,12 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/delivery"
 	"walrelay/internal/logonce"
-	"walrelay/outbox"
 	"walrelay/replication/reread"
 )
 
@@ -26,26 +24,16 @@ type rowPath struct {
 	link     *link
 	producer *producer
 	lookup   *reread.Lookup
-	wait     delivery.WaitFunc
+	shutdown *shutdown
 	logged   *logonce.Messages // by the process
 
 	decoder  *decoder.Decoder
-	txn      txn
+	txns     *txnReader
 	history  *history
 	ignored  *ignoredRows
 	outdated *reread.Outdated
 	drafts   *reread.Drafts
 	sampler  reread.Sampler
-}
-
-// txn is the transaction that is being decoded.
-type txn struct {
-	begin    decoder.Begin
-	live     bool            // it committed after the session began
-	position outbox.Position // of the next Insert message
-
-	described uint32 // the relation of its last Relation message, until fillsNewPartition has examined that
-	movesRows bool   // the result of fillsNewPartition
 }
 
 // handle decodes an XLogData message, and acts on it.
@@ -66,13 +54,13 @@ func (p *rowPath) apply(kind decoder.Kind, err error) error {
 
 	switch kind {
 	case decoder.KindBegin:
-		return p.begin(p.decoder.Begin())
+		return p.txns.begin(p.decoder.Begin())
 	case decoder.KindInsert:
 		return p.insert(p.decoder.Event(), fault)
 	case decoder.KindMessage:
 		return p.message(fault)
 	case decoder.KindCommit:
-		return p.commit(p.decoder.Commit().EndLSN)
+		return p.txns.commit(p.decoder.Commit().EndLSN)
 	case decoder.KindRelation:
 		return p.relation()
 	case decoder.KindTruncate:
@@ -83,53 +71,15 @@ func (p *rowPath) apply(kind decoder.Kind, err error) error {
 	return nil
 }
 
-func (p *rowPath) begin(b decoder.Begin) error {
-	if p.reachedStop(b.FinalLSN) {
-		return delivery.ErrCutover
-	}
-
-	p.link.wire.Committed(b.CommitTime)
-	p.txn = txn{begin: b, live: b.FinalLSN >= p.env.origin.walEnd, position: outbox.Position{Timeline: p.txn.position.Timeline, LSN: b.FinalLSN}}
-	p.history.begin(&p.txn.begin)
-	return p.tracker.Open(b.XID, b.FinalLSN)
-}
-
-func (p *rowPath) commit(end pglogrepl.LSN) error {
-	p.link.receive(end)
-	return p.tracker.Close(end)
-}
-
-// keepalive takes the server's report that it has sent everything up to an LSN.
-func (p *rowPath) keepalive(end pglogrepl.LSN) error {
-	if p.reachedStop(end) {
-		return delivery.ErrCutover
-	}
-	if !p.tracker.InTransaction() {
-		p.history.resume.reached(end)
-	}
-	return nil
-}
-
-// reachedStop reports whether the stream ends before a commit or keepalive at this LSN.
-func (p *rowPath) reachedStop(at pglogrepl.LSN) bool {
-	return p.env.admission.StopAt != 0 && at >= p.env.admission.StopAt && !p.tracker.InTransaction()
-}
-
-// skip counts inserts that the Assembler has omitted. The position of an event counts the inserts into all tables.
-func (p *rowPath) skip(n int) {
-	p.txn.position.Ordinal += uint32(n)
-	p.tracker.Skip(n)
-}
-
 func (p *rowPath) relation() error {
-	p.txn.described = p.decoder.Described()
+	p.txns.current.described = p.decoder.Described()
 	if p.decoder.Renamed() { // if it has its name back, the next session publishes these rows
 		return errTableRenamed
 	}
-	if p.txn.live && p.decoder.MapsNewColumn() {
+	if p.txns.current.live && p.decoder.MapsNewColumn() {
 		return delivery.ErrColumnsChanged // it can change the topics and keys that dead letters block
 	}
-	if p.txn.live && p.decoder.HasNewColumns() {
+	if p.txns.current.live && p.decoder.HasNewColumns() {
 		p.observed.newColumns.Store(true)
 	}
 	return nil
@@ -164,7 +114,7 @@ func (p *rowPath) message(fault *decoder.RowError) error {
 // checkFields ends the session if a message differs from the known columns because the table was altered.
 // PostgreSQL announces that only before a row.
 func (p *rowPath) checkFields() error {
-	if !p.txn.live || !p.decoder.UnfamiliarMessage() {
+	if !p.txns.current.live || !p.decoder.UnfamiliarMessage() {
 		return nil
 	}
 

@@ -40,7 +40,7 @@ func (s *session) run(stopCtx, abortCtx context.Context) error {
 		s.control.fail(abortCtx.Err()) // the stream may be waiting instead of reading
 	})()
 	defer context.AfterFunc(stopCtx, s.control.interrupt)()
-	defer link.lookup.Close()
+	defer s.stream.lookup.Close()
 	defer s.stream.retry.start()()
 
 	stopSettling := inBackground(abortCtx, func(ctx context.Context) {
@@ -78,18 +78,8 @@ func inBackground(ctx context.Context, f func(context.Context)) (stop func()) {
 func (o *Opening) newSession(stopCtx, abortCtx context.Context) (s *session, err error) {
 	e := o.env
 	s = &session{env: e, control: newControl(stopCtx, abortCtx, o.repl.Conn()), observed: new(observed), resume: o.resume}
-	lookup := reread.NewLookup(abortCtx, o.rereadTable(), e.connectSameServer, func() error { return s.stream.link.resumeReading() })
-	s.overlap, err = o.handover.Complete(lookup)
-	if err != nil {
-		return nil, err
-	}
-
-	e.deps.DeadLetters.WarnIfOmitted(e.origin.confirmed, o.slot.Replays)
 	if e.info.Model.ReusableIDs() {
 		s.ids = &reusedIDs{outbox: e.outbox, info: &e.info, log: e.log}
-	}
-	if err := s.ids.observe(stopCtx, o.sql); err != nil {
-		return nil, err
 	}
 
 	opts := checkpoint.Options{Rows: windowRows, Start: e.origin.confirmed, Settles: e.settles(), StartPosition: s.resume.settled, Strict: e.listsSettledRows()}
@@ -103,45 +93,58 @@ func (o *Opening) newSession(stopCtx, abortCtx context.Context) (s *session, err
 	}
 	s.approval = newApproval(s.tracker)
 
+	producer := newProducer(e, s.control, s.tracker, s.resume, o.src.opts.Memory.Isolation)
+	link := &link{
+		env: e, control: s.control, tracker: s.tracker, approval: s.approval, room: s.tracker.NewWaiter(),
+		producer: producer, status: &o.src.status, timeout: o.src.timeout.value,
+	}
+	lookup := reread.NewLookup(abortCtx, o.rereadTable(), e.connectSameServer, link.resumeReading)
+	s.overlap, err = o.handover.Complete(lookup)
+	if err != nil {
+		return nil, err
+	}
+
+	e.deps.DeadLetters.WarnIfOmitted(e.origin.confirmed, o.slot.Replays)
+	if err := s.ids.observe(stopCtx, o.sql); err != nil {
+		return nil, err
+	}
+
 	sampler, sampleCheck := reread.NewSampler(o.rereadTable(), o.src.rereading)
-	s.stream = o.newStream(s, lookup, sampler)
+	s.stream = o.newStream(s, link, lookup, sampler)
 	s.settle = o.newSettleLoop(s, sampleCheck)
 	return s, nil
 }
 
-func (o *Opening) newStream(s *session, lookup *reread.Lookup, sampler reread.Sampler) *stream {
+func (o *Opening) newStream(s *session, link *link, lookup *reread.Lookup, sampler reread.Sampler) *stream {
 	e := o.env
 	src := o.src
 	lifecycle := src.opts.Lifecycle
+	producer := link.producer
 	d := o.newDecoder()
 
-	var end *shutdown // a part that waits in the middle of a row must still react to the end of the session
-	wait := func(ready func() bool, wake <-chan struct{}) error { return end.wait(ready, wake) }
-	producer := newProducer(e, s.control, s.tracker, s.resume, src.opts.Memory.Isolation, wait)
-
-	link := &link{
-		env: e, control: s.control, tracker: s.tracker, approval: s.approval, overlap: s.overlap, room: s.tracker.NewWaiter(),
-		producer: producer, lookup: lookup, rereading: src.rereading, status: &src.status, timeout: src.timeout.value,
+	history := &history{env: e, resume: s.resume, overlap: s.overlap, discarded: src.discarded, deletes: lifecycle.Deletes, lookup: lookup}
+	first := txn{position: outbox.Position{Timeline: o.slot.Moves.Timeline(e.origin.timeline)}}
+	txns := &txnReader{env: e, tracker: s.tracker, link: link, history: history, decoder: d, current: first}
+	end := &shutdown{
+		env: e, control: s.control, tracker: s.tracker, approval: s.approval, link: link, txns: txns, window: producer.window,
+		skipper: lifecycle.Skipper, protocol: &src.protocol, beforeStop: src.opts.BeforeStop, settleTimeout: src.opts.SettleTimeout,
+	}
+	ignored := &ignoredRows{
+		env: e, decoder: d, resume: s.resume, link: link, lookup: lookup, rows: src.opts.Memory.Ignored, until: &src.ignoredUntil, logged: &src.logged,
 	}
 	rows := &rowPath{
-		env: e, tracker: s.tracker, observed: s.observed, ids: s.ids, link: link, producer: producer, lookup: lookup, wait: wait, logged: &src.logged,
-		decoder:  d,
-		txn:      txn{position: outbox.Position{Timeline: o.slot.Moves.Timeline(e.origin.timeline)}},
-		history:  &history{env: e, resume: s.resume, overlap: s.overlap, discarded: src.discarded, deletes: lifecycle.Deletes, lookup: lookup},
-		ignored:  &ignoredRows{env: e, decoder: d, resume: s.resume, link: link, rows: src.opts.Memory.Ignored, until: &src.ignoredUntil, logged: &src.logged},
-		outdated: reread.NewOutdated(lookup, d.TextRecord),
-		drafts:   reread.NewDrafts(lookup, src.rereading, src.opts.HeldBytes/2),
-		sampler:  sampler,
-	}
-	end = &shutdown{
-		env: e, control: s.control, tracker: s.tracker, approval: s.approval, link: link, rows: rows, window: producer.window,
-		skipper: lifecycle.Skipper, protocol: &src.protocol, beforeStop: src.opts.BeforeStop, settleTimeout: src.opts.SettleTimeout,
+		env: e, tracker: s.tracker, observed: s.observed, ids: s.ids, link: link, producer: producer, lookup: lookup, shutdown: end, logged: &src.logged,
+		decoder: d, txns: txns, history: history, ignored: ignored, sampler: sampler,
+		outdated: reread.NewOutdated(lookup, d.TextRecord), drafts: reread.NewDrafts(lookup, src.rereading, src.opts.HeldBytes/2),
 	}
 	retry := &backgroundRetry{env: e, control: s.control, link: link, producer: producer, work: e.deps.DeadLetters.Diversion.BackgroundRetry}
 
 	e.deps.DeadLetters.Buffer.SetRowEncoder(d.TextRecord)
 	producer.window.EnableResend(delivery.ResendOptions{CheckLease: link.checkLease, EncodeRow: d.TextRecord})
-	return &stream{env: e, control: s.control, tracker: s.tracker, lifecycle: lifecycle, link: link, rows: rows, producer: producer, shutdown: end, retry: retry}
+	return &stream{
+		env: e, control: s.control, tracker: s.tracker, lifecycle: lifecycle, overlap: s.overlap, rereading: src.rereading,
+		producer: producer, link: link, lookup: lookup, txns: txns, shutdown: end, rows: rows, retry: retry,
+	}
 }
 
 // newSettleLoop hands the SQL connection and the slot's watcher over to the settle goroutine.

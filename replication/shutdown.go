@@ -28,7 +28,7 @@ type shutdown struct {
 	tracker  *checkpoint.Tracker
 	approval *approval
 	link     *link
-	rows     *rowPath
+	txns     *txnReader
 	window   *delivery.Window
 	skipper  *slotlifecycle.Skipper
 	protocol *protocol

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
 	"walrelay/delivery"
 	"walrelay/postgres/walsender"
+	"walrelay/replication/reread"
 	"walrelay/replication/slotlifecycle"
 )
 
@@ -20,18 +22,24 @@ type stream struct {
 	control   *control
 	tracker   *checkpoint.Tracker
 	lifecycle *slotlifecycle.Controller
+	overlap   *slotlifecycle.Overlap
+	rereading *reread.Memory
 
-	link         *link
-	rows         *rowPath
+	// Each of these uses only those above it.
 	producer     *producer
+	link         *link
+	lookup       *reread.Lookup
+	txns         *txnReader
 	shutdown     *shutdown
+	rows         *rowPath
 	retry        *backgroundRetry
 	backPressure delivery.BackPressure
 }
 
 // run reads, publishes and confirms until the session ends.
 func (s *stream) run(context.Context) error {
-	err := s.link.begin()
+	s.producer.begin(s.shutdown.wait)
+	err := s.link.begin(s.release)
 	for err == nil {
 		err = s.step()
 	}
@@ -66,7 +74,7 @@ func (s *stream) step() error {
 func (s *stream) read() error {
 	typ, msg, large, omitted, err := s.link.next()
 	if omitted > 0 {
-		s.rows.skip(omitted)
+		s.txns.skip(omitted)
 	}
 
 	switch {
@@ -124,7 +132,7 @@ func (s *stream) keepalive(msg []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := s.rows.keepalive(end); err != nil {
+	if err := s.txns.keepalive(end); err != nil {
 		return err
 	}
 
@@ -164,6 +172,20 @@ func (s *stream) onReadTimeout() error {
 	return s.link.tick()
 }
 
+// release ends what only a rejected batch, or the rows that preceded the session, have needed.
+func (s *stream) release(now time.Time) {
+	s.producer.window.FinishIsolation()
+	if s.link.received < max(s.env.origin.walEnd, s.overlap.Until()) {
+		return
+	}
+
+	s.overlap.Free()
+	if s.link.isCurrent() && !s.tracker.InTransaction() && !s.shutdown.hasBegun() { // no write may follow the last confirmation
+		s.rereading.CaughtUp()
+	}
+	s.lookup.CloseIfIdle(now)
+}
+
 // serverError handles an error with which the server has ended the stream.
 func (s *stream) serverError(err error) error {
 	// A transaction in progress may yet be rolled back, so only protocol 1 shows whether the error matters, and which transaction has it.
@@ -173,7 +195,7 @@ func (s *stream) serverError(err error) error {
 
 	skipTo := s.env.origin.walEnd
 	if s.tracker.InTransaction() {
-		skipTo = s.rows.txn.begin.FinalLSN + 1 // inside the commit record: skips this transaction only
+		skipTo = s.txns.current.begin.FinalLSN + 1 // inside the commit record: skips this transaction only
 	}
 	return classifyStreamError(s.env, s.lifecycle, err, skipTo)
 }
