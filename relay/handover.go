@@ -103,7 +103,7 @@ func (m *modeSwitch) prepareStream(ctx context.Context) error {
 
 // prepareSlot makes one attempt to prepare the slot.
 func (m *modeSwitch) prepareSlot(ctx context.Context) error {
-	if m.active.get().why != nil { // otherwise checkFallback has yet to decide whether the relay may go on polling
+	if m.active.get().why != nil { // otherwise prepareFallback has yet to decide whether the relay may go on polling
 		if err := m.lifecycle.CheckCrashes(ctx); err != nil {
 			return err
 		}

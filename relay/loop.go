@@ -163,7 +163,7 @@ func (l *sessionLoop) diagnose(ctx context.Context, a attempt, o *outcome) {
 
 	o.stuck = l.stuck.observe(o.err, l.progress(), time.Now(), l.modes.stuckRemedy)
 	if o.stuck != nil {
-		o.fallback = l.modes.checkFallback(ctx, o.stuck)
+		o.fallback = l.modes.prepareFallback(ctx, o.stuck)
 	}
 }
 

@@ -87,7 +87,7 @@ func (m *modeSwitch) change(ctx context.Context, to Mode, why *postgres.ModeErro
 		m.log.Info("polling first", "reason", err)
 		m.switchTo(Polling, "backlog", nil)
 	default:
-		if verdict := m.checkFallback(ctx, why); verdict != fallbackAllowed {
+		if verdict := m.prepareFallback(ctx, why); verdict != fallbackAllowed {
 			return false, verdict
 		}
 		m.fallBack(ctx, why)
