@@ -74,9 +74,6 @@ func Find(ctx context.Context, cfg Config, major int) (Binaries, error) {
 		}
 	}
 
-	if major == tooOld().Major {
-		return FindRelease(ctx, cfg, tooOld())
-	}
 	return Binaries{}, ErrNotFound
 }
 

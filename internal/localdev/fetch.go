@@ -235,14 +235,9 @@ func readableByAll(tree string) error {
 
 // fetched lists the cached installations, newest first.
 func fetched(ctx context.Context, cfg Config) []Binaries {
-	cache, err := CacheFolder(cfg)
-	if err != nil {
-		return nil
-	}
-
 	var all []Binaries
 	for _, release := range Releases() {
-		if b, err := inspect(ctx, filepath.Join(folderOf(cache, release), "bin")); err == nil {
+		if b, err := FindRelease(ctx, cfg, release); err == nil {
 			all = append(all, b)
 		}
 	}

@@ -25,17 +25,11 @@ func Releases() []Release {
 	}
 }
 
-// tooOld returns an unsupported release for testing the version check. Releases omits it.
-func tooOld() Release { return Release{13, 23, "13.23.0"} }
-
 // releasesOf returns the release of a major version, or all releases for 0.
 func releasesOf(major int) ([]Release, error) {
 	all := Releases()
-	switch major {
-	case 0:
+	if major == 0 {
 		return all, nil
-	case tooOld().Major:
-		return []Release{tooOld()}, nil
 	}
 
 	i := slices.IndexFunc(all, func(r Release) bool { return r.Major == major })

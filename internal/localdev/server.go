@@ -248,14 +248,6 @@ func (s *Server) Stop(ctx context.Context, mode Mode) error {
 	return nil
 }
 
-// Restart is Stop, then Start.
-func (s *Server) Restart(ctx context.Context, mode Mode) error {
-	if err := s.Stop(ctx, mode); err != nil {
-		return err
-	}
-	return s.Start(ctx)
-}
-
 // Kill sends SIGKILL to the postmaster. Its backends exit when they notice.
 func (s *Server) Kill() error {
 	s.mu.Lock()

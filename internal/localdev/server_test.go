@@ -51,6 +51,14 @@ func anyBinaries(t *testing.T) Binaries {
 	return binaries
 }
 
+// restart is Stop, then Start.
+func (s *Server) restart(ctx context.Context, mode Mode) error {
+	if err := s.Stop(ctx, mode); err != nil {
+		return err
+	}
+	return s.Start(ctx)
+}
+
 func query(t *testing.T, url, sql string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -105,9 +113,9 @@ func TestServerRestart(t *testing.T) {
 	run(t, url, "CREATE TABLE kept (n int)")
 
 	for i, stop := range []func() error{
-		func() error { return s.Restart(t.Context(), Fast) },
-		func() error { return s.Restart(t.Context(), Immediate) },
-		func() error { return s.Restart(t.Context(), Smart) },
+		func() error { return s.restart(t.Context(), Fast) },
+		func() error { return s.restart(t.Context(), Immediate) },
+		func() error { return s.restart(t.Context(), Smart) },
 		func() error {
 			if err := s.Kill(); err != nil {
 				return err
@@ -154,7 +162,7 @@ func TestStopIsBounded(t *testing.T) {
 func TestConfigureTakesEffectAtTheNextStart(t *testing.T) {
 	s := anyServer(t, Options{})
 	s.Configure(map[string]string{"wal_level": "replica"})
-	if err := s.Restart(t.Context(), Fast); err != nil {
+	if err := s.restart(t.Context(), Fast); err != nil {
 		t.Fatal(err)
 	}
 	if got := query(t, s.URL("postgres"), "SHOW wal_level"); got != "replica" {
@@ -165,7 +173,7 @@ func TestConfigureTakesEffectAtTheNextStart(t *testing.T) {
 func TestAlterSystemOverridesDefaults(t *testing.T) {
 	s := anyServer(t, Options{})
 	run(t, s.URL("postgres"), "ALTER SYSTEM SET max_slot_wal_keep_size = '1MB'")
-	if err := s.Restart(t.Context(), Fast); err != nil {
+	if err := s.restart(t.Context(), Fast); err != nil {
 		t.Fatal(err)
 	}
 	if got := query(t, s.URL("postgres"), "SHOW max_slot_wal_keep_size"); got != "1MB" {

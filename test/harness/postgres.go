@@ -130,11 +130,22 @@ func Fresh(t testing.TB, opts ...Option) *Server {
 func External(url string) *Server { return &Server{tcp: url} }
 
 // Control returns the handle that starts, stops and kills the server. Use it only with Fresh.
-func (s *Server) Control() *localdev.Server {
+func (s *Server) Control() Control {
 	if s.own == nil {
 		panic("harness: this server belongs to other tests too: use harness.Fresh")
 	}
-	return s.own
+	return Control{s.own}
+}
+
+// Control starts, stops and kills a server.
+type Control struct{ *localdev.Server }
+
+// Restart is Stop, then Start.
+func (c Control) Restart(ctx context.Context, mode localdev.Mode) error {
+	if err := c.Stop(ctx, mode); err != nil {
+		return err
+	}
+	return c.Start(ctx)
 }
 
 // URL connects to a database over TCP.
@@ -270,6 +281,9 @@ func binariesFor(t testing.TB, ctx context.Context, major int) localdev.Binaries
 	return binaries
 }
 
+// tooOld is an unsupported release, for testing the version check. localdev.Releases omits it.
+var tooOld = localdev.Release{Major: 13, Minor: 23, Artifact: "13.23.0"}
+
 // findBinaries locates the PostgreSQL binaries, and downloads them if that is allowed.
 func findBinaries(ctx context.Context, major int, progress func(localdev.Progress)) (localdev.Binaries, error) {
 	releases, err := requestedReleases()
@@ -278,6 +292,9 @@ func findBinaries(ctx context.Context, major int, progress func(localdev.Progres
 	}
 	if release, exact := releases[major]; exact {
 		return findRelease(ctx, release, progress)
+	}
+	if major == tooOld.Major {
+		return findRelease(ctx, tooOld, progress)
 	}
 
 	binaries, err := localdev.Find(ctx, localConfig(), major)
