@@ -52,8 +52,7 @@ func (a *Appender) AppendAll(ctx context.Context, tx PgxCopyTx, drafts []Draft) 
 		return row, nil
 	})
 	if _, err := tx.CopyFrom(ctx, pgx.Identifier{a.table.Schema, a.table.Name}, names, source); err != nil {
-		var pg *pgconn.PgError
-		if errors.As(err, &pg) && pg.Where != "" {
+		if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Where != "" {
 			return nil, fmt.Errorf("append %d events: %w: %s", len(drafts), err, pg.Where) // Where has the row number
 		}
 		return nil, fmt.Errorf("append %d events: %w", len(drafts), err)
@@ -145,11 +144,7 @@ func (a *Appender) rows(ctx context.Context, drafts []Draft) ([]fields, []EventI
 // table may lack the others. The names end with the status columns.
 func (a *Appender) usedColumns(rows []fields) (names []string, indexes []int) {
 	for field, name := range a.names() {
-		used := field <= payloadField
-		for i := 0; !used && i < len(rows); i++ {
-			used = rows[i][field] != nil
-		}
-		if used {
+		if field <= payloadField || slices.ContainsFunc(rows, func(row fields) bool { return row[field] != nil }) {
 			names = append(names, name)
 			indexes = append(indexes, field)
 		}

@@ -56,7 +56,7 @@ func TestIdentityIgnoresForwardedHeaders(t *testing.T) {
 			ev.Payload = payload
 			ev.Headers = []byte(`{"event_id": "x", "id": "x", "outbox_source": "x"}`)
 			rec := routeFrom(t, cfg, "orders", ev)
-			if got := identityOf(rec).Key(); got != ev.ID.String() || identity.Header(rec, "outbox_source") != nil {
+			if got := deduplicationKey(identityOf(rec)); got != ev.ID.String() || identity.Header(rec, "outbox_source") != nil {
 				t.Errorf("%s: identity %q, headers %q", name, got, rec.Headers)
 			}
 
@@ -70,7 +70,7 @@ func TestIdentityIgnoresForwardedHeaders(t *testing.T) {
 			}
 
 			for _, table := range []string{"orders", "payments"} {
-				if got, want := identityOf(routeFrom(t, cfg, table, ev)).Key(), "shop/db/public."+table+"#7"; got != want {
+				if got, want := deduplicationKey(identityOf(routeFrom(t, cfg, table, ev))), "shop/db/public."+table+"#7"; got != want {
 					t.Errorf("%s: identity %q, want %q", name, got, want)
 				}
 			}
@@ -93,3 +93,11 @@ func TestShadowingHeadersAreRenamed(t *testing.T) {
 }
 
 func identityOf(r *kgo.Record) identity.Identity { return identity.Detect(r).Read(r) }
+
+// deduplicationKey returns "source#id", or the id alone if there is no source.
+func deduplicationKey(i identity.Identity) string {
+	if len(i.Source) == 0 || len(i.ID) == 0 {
+		return string(i.ID)
+	}
+	return string(i.Source) + "#" + string(i.ID)
+}

@@ -79,14 +79,6 @@ func Global(id []byte) bool {
 	return ok
 }
 
-// Key returns the text to deduplicate by: "source#id", or the id alone if there is no source.
-func (i Identity) Key() string {
-	if len(i.Source) == 0 || len(i.ID) == 0 {
-		return string(i.ID)
-	}
-	return string(i.Source) + "#" + string(i.ID)
-}
-
 // Detect returns the format of a record. It relies on the order of the headers: a native record
 // starts with NativeIDHeader, whichever headers its writer has added.
 func Detect(r *kgo.Record) Format {

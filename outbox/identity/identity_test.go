@@ -33,8 +33,16 @@ func TestOf(t *testing.T) {
 		for i := 0; i < len(c.headers); i += 2 {
 			r.Headers = append(r.Headers, kgo.RecordHeader{Key: c.headers[i], Value: []byte(c.headers[i+1])})
 		}
-		if got := Detect(r).Read(r).Key(); got != c.want {
+		if got := deduplicationKey(Detect(r).Read(r)); got != c.want {
 			t.Errorf("%s: key %q, want %q", c.name, got, c.want)
 		}
 	}
+}
+
+// deduplicationKey returns "source#id", or the id alone if there is no source.
+func deduplicationKey(i Identity) string {
+	if len(i.Source) == 0 || len(i.ID) == 0 {
+		return string(i.ID)
+	}
+	return string(i.Source) + "#" + string(i.ID)
 }
