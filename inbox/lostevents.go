@@ -15,9 +15,6 @@ import (
 // maxLookups limits the events of one call of inbox_lost_events.
 const maxLookups = 1000
 
-// findLostFunc is the type of session.findLost.
-type findLostFunc func(ctx context.Context, p *partition, events []*queuedEvent) error
-
 // markSuspects marks the events that a rewind reads again, if their records name an outbox. One with a UUID does not.
 func (r *receipt) markSuspects(events []*queuedEvent) {
 	for _, e := range events {
