@@ -76,14 +76,6 @@ func TableProgram(f *fleet.Fleet) string {
 	return "walrelay --pipeline " + f.Template.TablePipeline("SCHEMA.TABLE")
 }
 
-// PipelineNames returns the names of the tables' pipelines.
-func PipelineNames(tables []config.Pipeline) (names []string) {
-	for _, p := range tables {
-		names = append(names, p.Name)
-	}
-	return names
-}
-
 // NoTableError reports that OUTBOX_TABLES matches no table for a selection.
 func NoTableError(selection string) error {
 	if selection == "" {

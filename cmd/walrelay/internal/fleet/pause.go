@@ -36,8 +36,8 @@ const (
 
 // AwaitPause waits until the relays have applied the stored pause or resume requests of the tables.
 // A relay answers for one table after another, so the remaining tables fail only if limit passes without
-// any answer. It returns the tables whose request was applied, and those that no relay publishes.
-func (f *Fleet) AwaitPause(ctx context.Context, tables []config.Pipeline, limit time.Duration) (applied, withoutRelay []config.Pipeline, err error) {
+// any answer. It returns the tables whose request was applied, and the names of those that no relay publishes.
+func (f *Fleet) AwaitPause(ctx context.Context, tables []config.Pipeline, limit time.Duration) (applied []config.Pipeline, withoutRelay []string, err error) {
 	template, err := outboxOf(f.Template)
 	if err != nil {
 		return nil, nil, err
@@ -73,7 +73,7 @@ func (f *Fleet) AwaitPause(ctx context.Context, tables []config.Pipeline, limit 
 				applied = append(applied, p)
 				deadline = time.Now().Add(limit)
 			case a == leaderless && wasFree && began.Sub(since) >= leaderGrace:
-				withoutRelay = append(withoutRelay, p)
+				withoutRelay = append(withoutRelay, p.Name)
 			case began.After(deadline):
 				f.Fail(p, deadletter.ErrTimeout)
 			default:

@@ -36,7 +36,8 @@ func (f *flags) pauseFleet(cmd *cobra.Command, topics []string) error {
 			warnOfSlotExpiry(ctx, out, cfg)
 		}
 
-		var stored, already []config.Pipeline
+		var stored []config.Pipeline
+		var already []string
 		requests.EachAdmin(ctx, &f.Session, all, all.Tables, func(admin *deadletter.Admin, _ config.Pipeline) (state.Pause, error) {
 			before, err := admin.Pause(ctx)
 			if err != nil {
@@ -46,7 +47,7 @@ func (f *flags) pauseFleet(cmd *cobra.Command, topics []string) error {
 		}, func(p config.Pipeline, before state.Pause) {
 			stored = append(stored, p)
 			if isPaused(before, topics) {
-				already = append(already, p)
+				already = append(already, p.Name)
 			}
 		})
 
@@ -69,7 +70,7 @@ func (f *flags) pauseFleet(cmd *cobra.Command, topics []string) error {
 		fmt.Fprintln(out, withdrawalAdvice)
 
 		if len(already) > 0 {
-			fmt.Fprintf(out, "Already paused, and also resumed by that command: %s\n", fleet.Names(cli.PipelineNames(already)))
+			fmt.Fprintf(out, "Already paused, and also resumed by that command: %s\n", fleet.Names(already))
 		}
 
 		_, err = fmt.Fprintf(out, "Tables that are created later are not paused.\n%s", note)
@@ -161,7 +162,7 @@ func (f *flags) awaitFleet(ctx context.Context, all *fleet.Fleet, stored []confi
 
 	applied, withoutRelay, err := all.AwaitPause(ctx, stored, f.Wait)
 	if len(withoutRelay) > 0 {
-		note = fmt.Sprintf("No relay publishes %s now. The change applies to the next one that starts.\n", fleet.Names(cli.PipelineNames(withoutRelay)))
+		note = fmt.Sprintf("No relay publishes %s now. The change applies to the next one that starts.\n", fleet.Names(withoutRelay))
 	}
 	return applied, note, err
 }

@@ -315,10 +315,6 @@ func (f *replayFlags) resumeCommand(rows Rows) string {
 
 // csvLine encodes values for a list flag.
 func csvLine(values []string) string {
-	if len(values) == 0 {
-		return ""
-	}
-
 	var text strings.Builder
 	w := csv.NewWriter(&text)
 	_ = w.Write(values) // writing to a strings.Builder cannot fail

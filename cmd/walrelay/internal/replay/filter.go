@@ -17,14 +17,11 @@ type Rows struct{ From, To string }
 
 // Filter selects the published rows that match every field that is set.
 type Filter struct {
-	Rows          Rows
-	EventIDs      []string // in any input format of the column's type
-	Key           string
-	AggregateType string
-	AggregateID   string
-	EventType     string
-	Since         time.Time // inclusive bound on created_at
-	Until         time.Time // exclusive bound on created_at
+	reader.Match
+	Rows     Rows
+	EventIDs []string  // in any input format of the column's type
+	Since    time.Time // inclusive bound on created_at
+	Until    time.Time // exclusive bound on created_at
 }
 
 // conditions translates the filter into SQL conditions on the alias t, split as reader.Selection
@@ -56,7 +53,7 @@ func (f *Filter) conditions(ctx context.Context, rd *reader.Reader) (selective, 
 		all = append(all, bounds...)
 	}
 
-	matches, err := reader.Match{Key: f.Key, AggregateType: f.AggregateType, AggregateID: f.AggregateID, EventType: f.EventType}.SQL(rd)
+	matches, err := f.Match.SQL(rd)
 	if err != nil {
 		return "", "", err
 	}

@@ -106,7 +106,7 @@ func TestResumePosition(t *testing.T) {
 // zone.
 func TestConditions(t *testing.T) {
 	columns := outbox.Columns{EventID: "event_id", AggregateType: "aggregate_type", AggregateID: "Key", EventType: "event_type", CreatedAt: "created_at"}
-	f := Filter{AggregateID: "x' or true --", EventType: "Placed", Since: time.Date(2026, 1, 31, 8, 0, 0, 0, time.UTC)}
+	f := Filter{Match: reader.Match{AggregateID: "x' or true --", EventType: "Placed"}, Since: time.Date(2026, 1, 31, 8, 0, 0, 0, time.UTC)}
 	for typ, since := range map[uint32]string{
 		pgtype.TimestamptzOID: `'2026-01-31T08:00:00Z'::timestamptz`,
 		pgtype.TimestampOID:   `('2026-01-31T08:00:00Z'::timestamptz at time zone 'Europe/Berlin')`,

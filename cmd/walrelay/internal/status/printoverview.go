@@ -109,12 +109,11 @@ func printPipelines(w io.Writer, all []status.Report, width int, now time.Time) 
 
 	for _, line := range lines {
 		start := fmt.Sprintf("%-*s  %-*s  %-*s  ", widths[0], line[0], widths[1], line[1], widths[2], line[2])
-		detail := []rune(line[3])
-		room := max(minDetailWidth, width-utf8.RuneCountInString(start))
-		if width > 0 && len(detail) > room {
-			detail = append(detail[:room-1], '…')
+		detail := line[3]
+		if width > 0 {
+			detail = printer.Clip(detail, max(minDetailWidth, width-utf8.RuneCountInString(start)))
 		}
-		fmt.Fprintln(w, start+string(detail))
+		fmt.Fprintln(w, start+detail)
 	}
 }
 
