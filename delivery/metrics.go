@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -27,7 +28,11 @@ type Counter struct{ n atomic.Int64 }
 // NewCounter registers a counter.
 func NewCounter(opts prometheus.CounterOpts, reg prometheus.Registerer) *Counter {
 	c := new(Counter)
-	reg.MustRegister(prometheus.NewCounterFunc(opts, func() float64 { return float64(c.Load()) }))
+	desc := prometheus.NewDesc(opts.Name, opts.Help, nil, nil)
+	created := time.Now() // which a CounterFunc would not expose
+	reg.MustRegister(prometheus.CollectorFunc(func(ch chan<- prometheus.Metric) {
+		ch <- prometheus.MustNewConstMetricWithCreatedTimestamp(desc, prometheus.CounterValue, float64(c.Load()), created)
+	}))
 	return c
 }
 
