@@ -154,3 +154,17 @@ func TestMarksInAnotherShardAreNoConsent(t *testing.T) {
 		}
 	}
 }
+
+// A release leaves the fields that it does not know in place, so they may describe an earlier leader.
+func TestRoutingOfAnEarlierLeaderIsIgnored(t *testing.T) {
+	r := newRig(t, checkpoint.Mark, checkpoint.Mark)
+	for owner, want := range map[string]string{"last": "blue", "earlier": ""} {
+		r.db.Exec(t, `UPDATE walrelay_state SET snapshot = snapshot::jsonb || '{"poller": "last", "routing": {"cluster": "blue"}, "routing_of": "`+owner+`"}'
+WHERE snapshot LIKE '%after_publish%'`)
+		stored, err := state.SettingsOf(r.Outbox).Read(t.Context(), r.conn, r.info)
+		must(t, err)
+		if stored.Routing.Cluster != want {
+			t.Errorf("the cluster that the %s leader has stored is read as %q, want %q", owner, stored.Routing.Cluster, want)
+		}
+	}
+}
