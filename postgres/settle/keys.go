@@ -100,6 +100,7 @@ func (k Keys) Scan(rows pgx.Rows, each func(checkpoint.Row) error, rest ...any) 
 // keyArrays encodes row keys as two PostgreSQL arrays, reusing its buffers. pgx would allocate
 // twice per element of a uuid[].
 type keyArrays struct {
+	uuids                bool // both keys have that type
 	ids, events          []byte
 	textIDs, secondaries pgarray.Builder
 }
@@ -108,6 +109,9 @@ type keyArrays struct {
 // array_recv: dimensions, NULL flag, element type, length and lower bound, followed by the size and
 // value of each element.
 func (k *keyArrays) encode(rows []checkpoint.Pending) (ids, events []byte, format int16) {
+	if k.uuids && k.encodeUUIDs(rows) {
+		return k.ids, k.events, pgx.BinaryFormatCode
+	}
 	if rows[0].Row.Text != "" {
 		return k.encodeText(rows)
 	}
@@ -118,11 +122,28 @@ func (k *keyArrays) encode(rows []checkpoint.Pending) (ids, events []byte, forma
 		row := &rows[i].Row
 		k.ids = binary.BigEndian.AppendUint32(k.ids, 8)
 		k.ids = binary.BigEndian.AppendUint64(k.ids, uint64(row.RowID))
-		k.events = binary.BigEndian.AppendUint32(k.events, uint32(len(row.EventID)))
-		k.events = append(k.events, row.EventID[:]...)
+		k.events = appendUUID(k.events, row.EventID)
 	}
 
 	return k.ids, k.events, pgx.BinaryFormatCode
+}
+
+// encodeUUIDs encodes two keys of type uuid, whose text PostgreSQL is slow to parse. It fails if a row lacks one.
+func (k *keyArrays) encodeUUIDs(rows []checkpoint.Pending) (ok bool) {
+	k.ids = appendArray(k.ids[:0], pgtype.UUIDOID, len(rows))
+	k.events = appendArray(k.events[:0], pgtype.UUIDOID, len(rows))
+	for i := range rows {
+		idText, eventText := rows[i].Row.Keys()
+		id, validID := outbox.ParseEventID(idText)
+		event, validEvent := outbox.ParseEventID(eventText)
+		if !validID || !validEvent {
+			return false
+		}
+
+		k.ids = appendUUID(k.ids, id)
+		k.events = appendUUID(k.events, event)
+	}
+	return true
 }
 
 // encodeText encodes the keys as array literals, which works for every type.
@@ -142,4 +163,8 @@ func appendArray(dst []byte, element uint32, n int) []byte {
 		dst = binary.BigEndian.AppendUint32(dst, word)
 	}
 	return dst
+}
+
+func appendUUID(dst []byte, value outbox.EventID) []byte {
+	return append(binary.BigEndian.AppendUint32(dst, uint32(len(value))), value[:]...)
 }

@@ -2,7 +2,6 @@ package settle
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"strconv"
@@ -19,9 +18,9 @@ import (
 	"walrelay/postgres/statement"
 )
 
-// In a backlog, the ids of a batch are nearly consecutive, and nobody else uses its rows. A scan of that range can then
-// change them without looking up and locking each one first. That statement changes the whole batch or nothing, and leaves
-// every other outcome to the general statement.
+// In a backlog, nobody else uses the rows of a batch, so a statement can change them without locking each one first. It
+// changes the whole batch or nothing, and leaves every other outcome to the general statement. Nearly consecutive integer
+// ids with event ids are scanned as a range. Other keys are looked up one by one.
 
 const (
 	// MinRangeRows is the usual value of Target.MinRangeRows. Smaller batches mean that there is no backlog to speed up.
@@ -31,7 +30,7 @@ const (
 	maxRangeBackoff = 63 // batches between two attempts, if all attempts fail
 )
 
-// rangeStatement is the statement for a range of ids, with its reused arguments.
+// rangeStatement is the statement of rangeSQL or lookupSQL, with the reused arguments of the former.
 type rangeStatement struct {
 	prepared statement.Prepared
 	ready    bool
@@ -47,52 +46,95 @@ func (r *rangeStatement) close(ctx context.Context) error {
 	return prepared.Close(ctx)
 }
 
-// usesRanges reports whether an integer id and an event id identify a row without further checks. A table that is partitioned
+// usesRanges reports whether the keys identify a row without further checks. A table that is partitioned
 // by time is excluded, because the scan would lock all its partitions.
 func (t Target) usesRanges() bool {
-	return t.MinRangeRows > 0 && t.Keys.IsCompact() && t.Generation == "" && !t.RequireUnique && t.PartitionedBy == ""
+	return t.MinRangeRows > 0 && t.Generation == "" && !t.RequireUnique && t.PartitionedBy == ""
 }
 
-// rangeSQL returns a statement that changes all $5 rows of a batch or none, and returns whether it has changed them. $1 and $2
-// are the lowest and the highest id. For each id between them, the bitmap $3 tells whether it is in the batch, and $4 has its event id.
+// rowSearch is how a statement of allOrNoneSQL finds the rows of its batch.
+type rowSearch struct {
+	name     string // shown in a comment of the statement
+	table    string // replaces {table}
+	with     string // optional CTEs, each followed by a comma
+	size     string // the number of rows in the batch
+	identity string // an expression that differs for each of them, as table row o
+	source   string // what follows FROM in the first step: a row o for each row that can be changed
+	match    string // the condition with which the second step finds those rows again
+}
+
+// freeSQL returns the condition that table row o is pending and has no xmax, so that nobody has locked it.
+func (t Target) freeSQL() string { return "o.xmax = '0' " + t.unsettledSQL("") }
+
+// allOrNoneSQL returns a statement that changes all rows of a batch or none, and returns whether it has changed them.
 //
-// A first scan verifies that every row is visible and pending, and has no xmax, so that nobody has locked it. If one is changed or
-// locked after that, the second scan omits it, and the invalid cast undoes the statement. Ids are counted once, or two rows with
-// the same keys could hide a missing one.
+// A first step verifies that every row is visible and free. If one is changed or locked after that, the second step omits it, and the
+// invalid cast undoes the statement. Identities are counted once, or two rows with the same keys could hide a missing one.
 //
-// A row that is locked between the second scan's test and its change makes the statement wait, first for the tuple and then for
+// A row that is locked between the second step's test and its change makes the statement wait, first for the tuple and then for
 // the transaction. lock_timeout ends each wait after 50 ms, long before PostgreSQL would search for a deadlock.
 //
 // That timeout would also apply to triggers, and one that catches errors would silently lose its write. So the statement changes
 // nothing if one could fire. That includes those of child tables, even for INSERT, because a mark can move its row.
-func (t Target) rangeSQL() string {
-	// CASE keeps the subscripts within their bounds, and the planner off the other indexes.
-	inBatch := `o.{id} between $1::bigint and $2::bigint and case
-		when o.{id} not between $1 and $2 or not o.xmax = '0' then false
-		when get_bit($3::bytea, o.{id} - $1) = 1 then o.{event_id} = ($4::uuid[])[o.{id} - $1 + 1] ` + t.unsettledSQL("") + `
-		end`
-
+func (t Target) allOrNoneSQL(search rowSearch) string {
 	const onDelete, onUpdate = 1 << 3, 1 << 4 // bits of pg_trigger.tgtype
 	hasTriggers := fmt.Sprintf(`exists (
 		with recursive tree (member) as (select {oid} union select inhrelid from pg_inherits join tree on inhparent = member)
 		select from pg_trigger where tgrelid = any (array(table tree))
 		  and (tgtype & %d <> 0 or tgrelid <> {oid}))`, onDelete|onUpdate)
 
-	sql := `/* walrelay:settle */ /* by range */
-		with touched as (
+	sql := `/* walrelay:settle */ /* by ` + search.name + ` */
+		with ` + search.with + `touched as (
 			` + t.commandSQL() + `
-			where ` + inBatch + `{guard}
+			where ` + search.match + `{guard}
 			  and (select case
 				when ` + hasTriggers + ` then false
-				when (select count(distinct o.{id}) from {table} o where ` + inBatch + `) <> $5::bigint then false
+				when (select count(distinct ` + search.identity + `) from ` + search.source + `) <> ` + search.size + ` then false
 				else set_config('lock_timeout', '50ms', true) is not null end)
-			returning o.{id} as id
+			returning ` + search.identity + ` as id
 		)
-		select case count(distinct id) when $5 then 'true' when 0 then 'false'
+		select case count(distinct id) when ` + search.size + ` then 'true' when 0 then 'false'
 			else 'walrelay will retry this batch, in which a row was locked or changed' end::boolean
 		from touched`
 
-	return t.expand(searchpath.WithUserPath(sql), "{oid}", "to_regclass("+postgres.Literal(t.Table.SQL())+")::oid")
+	return t.expand(searchpath.WithUserPath(sql), "{table}", search.table, "{oid}", "to_regclass("+postgres.Literal(t.Table.SQL())+")::oid")
+}
+
+// rangeSQL returns the statement for a batch of $5 rows with integer ids. $1 and $2 are the lowest and the highest id. For each id
+// between them, the bitmap $3 tells whether it is in the batch, and $4 has its event id.
+func (t Target) rangeSQL() string {
+	// CASE keeps the subscripts within their bounds, and the planner off the other indexes.
+	inBatch := `o.{id} between $1::bigint and $2::bigint and case
+		when o.{id} not between $1 and $2 then false
+		when get_bit($3::bytea, o.{id} - $1) = 1 then o.{event_id} = ($4::uuid[])[o.{id} - $1 + 1] and ` + t.freeSQL() + `
+		end`
+
+	return t.allOrNoneSQL(rowSearch{
+		name:     "range",
+		table:    t.Table.SQL(),
+		size:     "$5::bigint",
+		identity: "o.{id}",
+		source:   "{table} o where " + inBatch,
+		match:    inBatch,
+	})
+}
+
+// lookupSQL returns the statement for other keys, with the parameters of inputSQL. Each input row must match exactly one row.
+func (t Target) lookupSQL() string {
+	found := `found (ctid) as materialized (
+			select (select min(o.ctid) from {table} o where {same} and ` + t.freeSQL() + ` having count(*) = 1)
+			from (` + t.inputSQL() + `) w
+		), `
+
+	return t.allOrNoneSQL(rowSearch{
+		name:     "lookup",
+		table:    "only " + t.Table.SQL(), // a ctid is unique only within one table
+		with:     found,
+		size:     "cardinality($1)",
+		identity: "o.ctid",
+		source:   "found o",
+		match:    "o.ctid = any (array(table found)) and " + t.freeSQL(),
+	})
 }
 
 // settleRange reports whether it has settled all rows. If it returns false and no error, it has changed none.
@@ -108,12 +150,17 @@ func (s *Settler) settleRange(ctx context.Context, rows []checkpoint.Pending) (s
 		return false, nil
 	}
 
-	args, dense := r.encode(rows)
-	if !dense {
-		return false, nil
+	if s.Keys.IsCompact() {
+		args, dense := r.encode(rows)
+		if !dense {
+			return false, nil
+		}
+		const asText, asBinary = pgx.TextFormatCode, pgx.BinaryFormatCode
+		settled, err = s.execRange(ctx, s.rangeSQL, args, asText, asText, asBinary, asBinary, asText)
+	} else {
+		ids, secondaries, format := s.keys.encode(rows)
+		settled, err = s.execRange(ctx, s.lookupSQL, [][]byte{ids, secondaries}, format)
 	}
-
-	settled, err = s.execRange(ctx, args)
 	if settled {
 		r.backoff = 0
 		return true, nil
@@ -132,17 +179,16 @@ func (s *Settler) settleRange(ctx context.Context, rows []checkpoint.Pending) (s
 // txIdle is the status of a connection outside a transaction block.
 const txIdle = 'I'
 
-func (s *Settler) execRange(ctx context.Context, args [][]byte) (settled bool, err error) {
+func (s *Settler) execRange(ctx context.Context, sql func() string, args [][]byte, formats ...int16) (settled bool, err error) {
 	r := &s.ranges
 	if !r.ready {
-		r.prepared, err = statement.Prepare(ctx, s.conn, s.rangeSQL())
+		r.prepared, err = statement.Prepare(ctx, s.conn, sql())
 		if err != nil {
 			return false, fmt.Errorf("prepare the statement: %w", err)
 		}
 		r.ready = true
 	}
 
-	formats := []int16{pgx.TextFormatCode, pgx.TextFormatCode, pgx.BinaryFormatCode, pgx.BinaryFormatCode, pgx.TextFormatCode}
 	result := r.prepared.Exec(ctx, args, formats).Read()
 	if result.Err != nil {
 		return false, result.Err
@@ -174,8 +220,7 @@ func (r *rangeStatement) encode(rows []checkpoint.Pending) (args [][]byte, dense
 	r.events = appendArray(r.events[:0], pgtype.UUIDOID, ids)
 	header := len(r.events)
 	for range ids {
-		r.events = binary.BigEndian.AppendUint32(r.events, uint32(len(absent)))
-		r.events = append(r.events, absent[:]...)
+		r.events = appendUUID(r.events, absent)
 	}
 
 	const sizeLen, elementLen = 4, 4 + len(absent)

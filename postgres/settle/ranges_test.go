@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -13,7 +14,7 @@ import (
 	"walrelay/test/harness"
 )
 
-// countedTable has a function for the mark. It counts the rows that the range statement tries to mark, even if that is rolled back.
+// countedTable has a function for the mark. It counts the rows that a range or a lookup tries to mark, even if that is rolled back.
 const countedTable = `create table "Outbox events" (
 	seq bigint generated always as identity, uid uuid not null default gen_random_uuid(),
 	aggregate_id text not null, payload jsonb, "sent at" timestamptz);
@@ -21,8 +22,8 @@ const countedTable = `create table "Outbox events" (
 	create index polls on "Outbox events" (seq) where "sent at" is null;
 	create sequence tried;
 	create function count_tried() returns timestamptz language plpgsql as $$ begin
-		perform nextval('public.tried') where current_query() like '%by range%';
-		assert current_query() not like '%by range%' or current_setting('test.refuses', true) is distinct from 'on';
+		perform nextval('public.tried') where current_query() ~ 'by (range|lookup)';
+		assert current_query() !~ 'by (range|lookup)' or current_setting('test.refuses', true) is distinct from 'on';
 		return now();
 	end $$`
 
@@ -30,12 +31,22 @@ const countedTable = `create table "Outbox events" (
 func (tbl *table) withRanges(after checkpoint.AfterPublish, names ...string) {
 	tbl.t.Helper()
 	target := TimestampTarget(testTable, testColumns, after)
+	target.Keys.ID.Type = cmp.Or(tbl.idType, target.Keys.ID.Type)
 	target.MinRangeRows = 1
 	target.Mark = `"sent at" = public.count_tried()`
 	tbl.restart(target)
 	tbl.exec(tbl.app, "alter sequence tried restart")
 	tbl.insert(tbl.app, names...)
 	tbl.orderByInitial()
+}
+
+// eachSearch runs a test for the range, and for the lookup, which ids of any other type get.
+func (tbl *table) eachSearch(test func()) {
+	tbl.t.Helper()
+	for _, tbl.idType = range []string{"bigint", "numeric"} {
+		tbl.t.Log("the ids are", tbl.idType)
+		test()
+	}
 }
 
 func (tbl *table) expectTried(want int) {
@@ -56,50 +67,54 @@ func (tbl *table) expectRange(want bool) {
 func TestRangeSettlesOnlyItsBatch(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		x := newTable(t, server, countedTable, checkpoint.Mark)
-		for after, want := range map[checkpoint.AfterPublish]string{checkpoint.Mark: "a b+ c d e+ f+ g", checkpoint.Delete: "a c d g"} {
-			x.withRanges(after, "a", "b", "c", "d", "e", "f", "g")
+		x.eachSearch(func() {
+			for after, want := range map[checkpoint.AfterPublish]string{checkpoint.Mark: "a b+ c d e+ f+ g", checkpoint.Delete: "a c d g"} {
+				x.withRanges(after, "a", "b", "c", "d", "e", "f", "g")
 
-			// The nil UUID fills the array's gaps, but is also a valid event id. A locked row outside the batch does not matter.
-			x.exec(x.app, `update "Outbox events" set uid = '00000000-0000-0000-0000-000000000000' where aggregate_id = 'c'`)
-			release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'd' for update`)
-			x.expect([]string{"f", "b", "e"}, Touched, Touched, Touched)
-			x.expectState(want)
-			x.expectRange(true)
-			release()
-		}
+				// The nil UUID fills the array's gaps, but is also a valid event id. A locked row outside the batch does not matter.
+				x.exec(x.app, `update "Outbox events" set uid = '00000000-0000-0000-0000-000000000000' where aggregate_id = 'c'`)
+				release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'd' for update`)
+				x.expect([]string{"f", "b", "e"}, Touched, Touched, Touched)
+				x.expectState(want)
+				x.expectRange(true)
+				release()
+			}
+		})
 	})
 }
 
 func TestRangeLeavesOtherOutcomesToTheGeneralStatement(t *testing.T) {
 	x := newTable(t, harness.Postgres(t), countedTable, checkpoint.Mark)
-	all := []string{"a1", "a2", "a3"}
-	for _, c := range []struct {
-		change, state string
-		want          []Outcome
-	}{
-		{`update "Outbox events" set uid = gen_random_uuid() where aggregate_id = 'a2'`, "a1+ a2 a3+", []Outcome{Touched, Removed, Touched}},
-		{`update "Outbox events" set "sent at" = now() where aggregate_id = 'a2'`, "a1+ a2+ a3+", []Outcome{Touched, Marked, Touched}},
-		{`delete from "Outbox events" where aggregate_id = 'a2'`, "a1+ a3+", []Outcome{Touched, Removed, Touched}},
-		{`delete from "Outbox events" where aggregate_id = 'a2';
+	x.eachSearch(func() {
+		all := []string{"a1", "a2", "a3"}
+		for _, c := range []struct {
+			change, state string
+			want          []Outcome
+		}{
+			{`update "Outbox events" set uid = gen_random_uuid() where aggregate_id = 'a2'`, "a1+ a2 a3+", []Outcome{Touched, Removed, Touched}},
+			{`update "Outbox events" set "sent at" = now() where aggregate_id = 'a2'`, "a1+ a2+ a3+", []Outcome{Touched, Marked, Touched}},
+			{`delete from "Outbox events" where aggregate_id = 'a2'`, "a1+ a3+", []Outcome{Touched, Removed, Touched}},
+			{`delete from "Outbox events" where aggregate_id = 'a2';
 		  insert into "Outbox events" overriding system value select * from "Outbox events" where aggregate_id = 'a1'`,
-			"a1+ a1+ a3+", []Outcome{Touched, Removed, Touched}},
-	} {
+				"a1+ a1+ a3+", []Outcome{Touched, Removed, Touched}},
+		} {
+			x.withRanges(checkpoint.Mark, all...)
+			x.db.Exec(t, c.change)
+			x.expect(all, c.want...)
+			x.expectState(c.state)
+			x.expectTried(0)
+		}
+
 		x.withRanges(checkpoint.Mark, all...)
-		x.db.Exec(t, c.change)
-		x.expect(all, c.want...)
-		x.expectState(c.state)
+		release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'a2' for update`)
+		x.expect(all, Touched, Locked, Locked)
 		x.expectTried(0)
-	}
+		release()
 
-	x.withRanges(checkpoint.Mark, all...)
-	release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'a2' for update`)
-	x.expect(all, Touched, Locked, Locked)
-	x.expectTried(0)
-	release()
-
-	x.withRanges(checkpoint.Mark, "a1")
-	x.expect([]string{"a1", "a1"}, Touched, Touched)
-	x.expectTried(0)
+		x.withRanges(checkpoint.Mark, "a1")
+		x.expect([]string{"a1", "a1"}, Touched, Touched)
+		x.expectTried(0)
+	})
 }
 
 // The service gets a lock between the statement's two scans, or between the second scan and the change of the row.
@@ -111,66 +126,74 @@ func TestRangeIsUndoneIfARowIsLockedDuringIt(t *testing.T) {
 				return now();
 			end $$`, checkpoint.Mark)
 
-		for _, at := range []string{"a1", "a2"} {
-			x.withRanges(checkpoint.Mark, "a1", "a2", "a3")
-			x.exec(x.app, `insert into "Outbox events" overriding system value select seq, uid, 'twin' from "Outbox events" where aggregate_id = 'a3'`)
-			x.settler.Mark = `"sent at" = public.pause_at(o.aggregate_id, '` + at + `')`
-			must(t, x.settler.Prepare(t.Context()))
-			x.exec(x.settler.conn, "set lock_timeout = 0")
+		x.eachSearch(func() {
+			for _, at := range []string{"a1", "a2"} {
+				x.withRanges(checkpoint.Mark, "a1", "a2", "a3")
+				want := "a1+ a2 a3"
+				if x.settler.Keys.IsCompact() { // a lookup does not start if a row has a twin
+					x.exec(x.app, `insert into "Outbox events" overriding system value select seq, uid, 'twin' from "Outbox events" where aggregate_id = 'a3'`)
+					want += " twin"
+				}
+				x.settler.Mark = `"sent at" = public.pause_at(o.aggregate_id, '` + at + `')`
+				must(t, x.settler.Prepare(t.Context()))
+				x.exec(x.settler.conn, "set lock_timeout = 0")
 
-			resume := x.holdLocks("select pg_advisory_xact_lock(1)")
-			var outcomes []Outcome
-			settled := make(chan error, 1)
-			go func() {
-				var err error
-				outcomes, err = x.settler.Settle(t.Context(), x.pending("a1", "a2", "a3"), nil)
-				settled <- err
-			}()
-			x.db.Eventually(t.Context(), t, "1", "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'")
+				resume := x.holdLocks("select pg_advisory_xact_lock(1)")
+				var outcomes []Outcome
+				settled := make(chan error, 1)
+				go func() {
+					var err error
+					outcomes, err = x.settler.Settle(t.Context(), x.pending("a1", "a2", "a3"), nil)
+					settled <- err
+				}()
+				x.db.Eventually(t.Context(), t, "1", "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'")
 
-			release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'a2' for update`)
-			resume()
-			select {
-			case err := <-settled:
-				must(t, err)
-			case <-time.After(30 * time.Second):
-				t.Fatalf("pause at %s: the statement waits for the locked row", at)
+				release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'a2' for update`)
+				resume()
+				select {
+				case err := <-settled:
+					must(t, err)
+				case <-time.After(30 * time.Second):
+					t.Fatalf("pause at %s: the statement waits for the locked row", at)
+				}
+
+				if want := []Outcome{Touched, Locked, Locked}; !slices.Equal(outcomes, want) {
+					t.Errorf("pause at %s: the rows are %v, want %v", at, outcomes, want)
+				}
+				x.expectState(want)
+				release()
 			}
-
-			if want := []Outcome{Touched, Locked, Locked}; !slices.Equal(outcomes, want) {
-				t.Errorf("pause at %s: the rows are %v, want %v", at, outcomes, want)
-			}
-			x.expectState("a1+ a2 a3 twin")
-			release()
-		}
+		})
 	})
 }
 
 func TestRangeIsNotUsedWhereItCouldDoHarm(t *testing.T) {
 	x := newTable(t, harness.Postgres(t), countedTable, checkpoint.Mark)
-	for name, change := range map[string]func(*Settler){
-		"no B-tree":           func(s *Settler) { s.MinRangeRows = 0 },
-		"a small batch":       func(s *Settler) { s.MinRangeRows = 3 },
-		"unchecked keys":      func(s *Settler) { s.RequireUnique = true },
-		"reusable ids":        func(s *Settler) { s.Generation = "0" },
-		"daily partitions":    func(s *Settler) { s.PartitionedBy = "sent at" },
-		"a transaction block": func(s *Settler) { x.exec(s.conn, "begin") },
-		"a shared connection": func(s *Settler) { s.conn = x.db.Connect(t); statement.Share(s.conn) },
-	} {
-		t.Log(name)
-		x.settler.conn = x.db.Connect(t)
-		x.withRanges(checkpoint.Mark, "a", "b")
-		change(x.settler)
-		x.expect([]string{"a", "b"}, Touched, Touched)
-		x.exec(x.settler.conn, "commit")
-		x.expectTried(0)
-	}
+	x.eachSearch(func() {
+		for name, change := range map[string]func(*Settler){
+			"no B-tree":           func(s *Settler) { s.MinRangeRows = 0 },
+			"a small batch":       func(s *Settler) { s.MinRangeRows = 3 },
+			"unchecked keys":      func(s *Settler) { s.RequireUnique = true },
+			"reusable ids":        func(s *Settler) { s.Generation = "0" },
+			"daily partitions":    func(s *Settler) { s.PartitionedBy = "sent at" },
+			"a transaction block": func(s *Settler) { x.exec(s.conn, "begin") },
+			"a shared connection": func(s *Settler) { s.conn = x.db.Connect(t); statement.Share(s.conn) },
+		} {
+			t.Log(name)
+			x.settler.conn = x.db.Connect(t)
+			x.withRanges(checkpoint.Mark, "a", "b")
+			change(x.settler)
+			x.expect([]string{"a", "b"}, Touched, Touched)
+			x.exec(x.settler.conn, "commit")
+			x.expectTried(0)
+		}
 
-	x.settler.conn = x.db.Connect(t)
-	x.withRanges(checkpoint.Mark, "a")
-	x.settler.Guard = failingGuard
-	x.expectError("table was renamed", "a")
-	x.expectState("a")
+		x.settler.conn = x.db.Connect(t)
+		x.withRanges(checkpoint.Mark, "a")
+		x.settler.Guard = failingGuard
+		x.expectError("table was renamed", "a")
+		x.expectState("a")
+	})
 }
 
 func TestRangeNeedsCloseIntegerIDs(t *testing.T) {

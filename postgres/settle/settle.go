@@ -74,7 +74,7 @@ type Target struct {
 	Mark  string                  // SQL assignments that mark a row as published
 	ByID  bool                    // an index begins with the row id
 
-	// MinRangeRows is the size from which a batch may be settled as a range of ids; see ranges.go. It must be 0,
+	// MinRangeRows is the size from which a batch may be settled without row locks; see ranges.go. It must be 0,
 	// which means never, unless a B-tree index begins with the row id.
 	MinRangeRows int
 
@@ -122,7 +122,9 @@ const settings = `
 
 // NewSettler returns a Settler without contacting the server. With Keep it only writes dead letters.
 func NewSettler(conn *pgx.Conn, target Target, deadLetters *DeadLetterBuffer) *Settler {
-	return &Settler{Target: target, conn: conn, deadLetters: deadLetters, oldest: make(map[checkpoint.KeyHash]checkpoint.Row)}
+	id, secondary := target.inputTypes()
+	keys := keyArrays{uuids: id == "uuid" && secondary == "uuid"}
+	return &Settler{Target: target, conn: conn, deadLetters: deadLetters, keys: keys, oldest: make(map[checkpoint.KeyHash]checkpoint.Row)}
 }
 
 // inputSQL returns the query that expands the statement's key arrays into numbered rows.

@@ -25,6 +25,7 @@ type table struct {
 	settler     *Settler
 	deadLetters *DeadLetterBuffer
 	rows        map[string]checkpoint.Pending // by aggregate id
+	idType      string                        // that withRanges gives to the settler
 }
 
 // These names differ from the defaults, and some need quoting.
@@ -93,6 +94,9 @@ func (tbl *table) insert(conn *pgx.Conn, names ...string) {
 		}
 
 		p.Row.EventID = event
+		if keys := tbl.settler.Keys; !keys.IsCompact() {
+			p.Row = keys.Row(p.Row.Keys())
+		}
 		p.XID = uint32(xid)
 		tbl.rows[name] = p
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/outbox"
 )
 
 // Catalog holds the server settings and catalog state visible to the relay. The zero value is a
@@ -181,6 +180,8 @@ func (s *Server) relay() {
 		Columns: []Column{{"settled", boolean}},
 		Run:     settleRange,
 	})
+
+	s.Handle(Statement{Match: Containing("/* walrelay:settle */ /* by lookup */"), Columns: []Column{{"settled", boolean}}, Run: settleLookup})
 }
 
 func (s *Server) serverInfo(*Call) ([][]any, error) {
@@ -347,18 +348,9 @@ func (s *Server) isMarked(c *Call) ([][]any, error) {
 // settleUntouched handles the statement that marks or deletes published rows. It returns a result
 // row for each requested row that it did not change.
 func (s *Server) settleUntouched(c *Call) ([][]any, error) {
-	var ids []int64
-	var uuids [][16]byte
-	if err := c.Scan(0, &ids); err != nil {
+	ids, events, err := c.keyArrays()
+	if err != nil {
 		return nil, err
-	}
-	if err := c.Scan(1, &uuids); err != nil {
-		return nil, err
-	}
-
-	events := make([]outbox.EventID, len(uuids))
-	for i, u := range uuids {
-		events[i] = u
 	}
 	if targetsDeadLetters(c.SQL) {
 		return s.resolve(c, events)

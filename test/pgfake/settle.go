@@ -61,6 +61,30 @@ func settleRange(c *Call) ([][]any, error) {
 	return [][]any{{len(out.Touched) > 0}}, err
 }
 
+// settleLookup is settleRange for keys that form no range.
+func settleLookup(c *Call) ([][]any, error) {
+	ids, events, err := c.keyArrays()
+	if err != nil {
+		return nil, err
+	}
+
+	out, err := c.settle(ids, events, c.after(), len(ids))
+	return [][]any{{len(out.Touched) > 0}}, err
+}
+
+// keyArrays returns the keys in the first two parameters of a settle statement.
+func (c *Call) keyArrays() (ids []int64, events []outbox.EventID, err error) {
+	var uuids [][16]byte
+	if err := errors.Join(c.Scan(0, &ids), c.Scan(1, &uuids)); err != nil {
+		return nil, nil, err
+	}
+
+	for _, u := range uuids {
+		events = append(events, u)
+	}
+	return ids, events, nil
+}
+
 // after returns what a settle statement does to its rows.
 func (c *Call) after() After {
 	if containsSQL(c.SQL, "delete from") {
