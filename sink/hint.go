@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -19,6 +18,9 @@ import (
 // replicates one such change at a time, and the other leaders retry every 20 ms. A hint adds them all
 // with one AddPartitionsToTxn request, after which the coordinator answers the leaders at once.
 //
+// A leader also retries after 20 ms if the coordinator is still completing the previous transaction. The answer to a
+// hint shows when that has happened, so a transaction that closely follows another sends one even for a single leader.
+//
 // No outcome depends on a hint. The coordinator ends a transaction by the version of the EndTxn request,
 // or of the cluster, and every end changes the epoch, so it rejects a hint that arrives afterwards.
 
@@ -26,6 +28,7 @@ const (
 	hintWait      = 100 * time.Millisecond // for the answer, before the records are sent without it
 	hintBytes     = 256 << 10              // above this, in a transaction or its predecessor, holding records would slow a catch-up
 	hintRoundTrip = 10 * time.Millisecond  // a hint costs one round trip, and usually saves at least 20 ms
+	quickHints    = 3                      // repetitions without a backoff, because a single broker is done after a few round trips
 
 	// kgo keeps an unanswered request on its connection until that times out, which delays the commit.
 	hintPause     = 10 * time.Second // after a failure
@@ -61,37 +64,69 @@ func (h *hints) epoch(ctx context.Context, client *kgo.Client) (producerEpoch, b
 	return epoch, err == nil && epoch != *h.committed
 }
 
-// hint announces the partitions of the unsent entries, if that helps. While the coordinator is still
-// completing the previous transaction, it takes further entries. Its results are those of take.
-func (txs *transactions) hint(ctx context.Context, client *kgo.Client) (commitNow bool, err error) {
+// awaitCoordinator holds the unsent entries until the coordinator has probably completed the previous transaction, and
+// takes those that arrive meanwhile. Its results are those of take.
+func (txs *transactions) awaitCoordinator(ctx context.Context, client *kgo.Client) (commitNow bool, err error) {
+	added, commitNow, err := txs.hint(ctx, client)
+	if err != nil {
+		return false, err
+	}
+
+	fits := added.includes // another partition would need a further change of the transaction
+	if added == nil {
+		_ = timing.Sleep(ctx, time.Until(txs.committedAt.Add(markerDelay)))
+		fits = anyEntry
+	}
+
+	requested, err := txs.takeWhile(fits, txs.pacing.limit)
+	return commitNow || requested, err
+}
+
+// hint announces the partitions of the unsent entries, if that helps, and returns them if the coordinator has added them.
+// While that is still completing the previous transaction, it takes further entries. Its other results are those of take.
+func (txs *transactions) hint(ctx context.Context, client *kgo.Client) (added partitionSet, commitNow bool, err error) {
 	// No deadline, because a dial that exceeds one counts as an outage of Kafka.
 	limited, done := context.WithCancel(ctx)
 	defer done()
 	defer time.AfterFunc(hintWait, done).Stop()
 
 	epoch, allowed := txs.hints.epoch(limited, client)
-	for first := true; allowed && max(txs.size, txs.hints.bytes) <= hintBytes; first = false {
-		req := txs.hintRequest(client, epoch)
-		if req == nil {
+	for try := 0; allowed && max(txs.size, txs.hints.bytes) <= hintBytes; try++ {
+		partitions, leaders := txs.knownPartitions(client)
+		busy := try > 0 || txs.mayBeCompleting()
+		if leaders == 0 || (leaders == 1 && !busy) {
 			break
 		}
 
-		answer := sendHint(limited, client, req)
+		answer := sendHint(limited, client, partitions.request(txs.id(), epoch))
 		if !errors.Is(answer, kerr.ConcurrentTransactions) {
-			if first || limited.Err() == nil { // a repetition may have had too little time
+			if try == 0 || limited.Err() == nil { // a repetition may have had too little time
 				txs.hints.finished(answer, txs.p.log)
+			}
+			if answer == nil {
+				added = partitions
 			}
 			break
 		}
 
-		allowed = timing.Sleep(limited, concurrentBackoff) == nil
+		if try >= quickHints {
+			_ = timing.Sleep(limited, concurrentBackoff)
+		}
+		allowed = limited.Err() == nil
+
 		requested, err := txs.take(txs.pacing.limit)
 		if err != nil {
-			return false, err
+			return nil, false, err
 		}
 		commitNow = commitNow || requested
 	}
-	return commitNow, nil
+	return added, commitNow, nil
+}
+
+// mayBeCompleting reports whether the last commit is so recent that the coordinator may still reject a transaction.
+// It has to write the markers and then its own log, each of which takes about as long as the commit did.
+func (txs *transactions) mayBeCompleting() bool {
+	return time.Since(txs.committedAt) < max(markerDelay, 3*txs.pacing.roundTrip)
 }
 
 // finished records the result of a hint.
@@ -112,13 +147,13 @@ func (h *hints) finished(err error, log *slog.Logger) {
 	log.Debug("kafka partitions not added to the transaction in advance", "error", err, "will_retry", !h.refused)
 }
 
-// hintRequest returns nil unless the known partitions of the transaction have several leaders.
-func (txs *transactions) hintRequest(client *kgo.Client, epoch producerEpoch) *kmsg.AddPartitionsToTxnRequest {
-	partitions := map[string][]int32{}
+// knownPartitions returns the partitions of the transaction that a hint may add, and the number of their leaders.
+func (txs *transactions) knownPartitions(client *kgo.Client) (partitionSet, int) {
+	partitions := partitionSet{}
 	leaders := map[int32]bool{}
 	add := func(topic string, partition int32) {
 		if leader, _, err := client.PartitionLeader(topic, partition); err == nil && leader >= 0 {
-			partitions[topic] = append(partitions[topic], partition)
+			partitions[hintedPartition{topic, partition}] = true
 			leaders[leader] = true
 		}
 	}
@@ -129,17 +164,34 @@ func (txs *transactions) hintRequest(client *kgo.Client, epoch producerEpoch) *k
 			add(e.Record.Topic, partition)
 		}
 	}
-	if len(leaders) < 2 {
-		return nil
+	return partitions, len(leaders)
+}
+
+type hintedPartition struct {
+	topic  string
+	number int32
+}
+
+// partitionSet holds the partitions of one hint.
+type partitionSet map[hintedPartition]bool
+
+func (s partitionSet) includes(e *Entry) bool {
+	partition, ok := e.hintedPartition()
+	return ok && s[hintedPartition{e.Record.Topic, partition}]
+}
+
+func (s partitionSet) request(transactionalID string, epoch producerEpoch) *kmsg.AddPartitionsToTxnRequest {
+	byTopic := map[string][]int32{}
+	for p := range s {
+		byTopic[p.topic] = append(byTopic[p.topic], p.number)
 	}
 
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.TransactionalID = txs.id()
+	req.TransactionalID = transactionalID
 	req.ProducerID = epoch.id
 	req.ProducerEpoch = epoch.number
-	for topic, numbers := range partitions {
-		slices.Sort(numbers)
-		req.Topics = append(req.Topics, kmsg.AddPartitionsToTxnRequestTopic{Topic: topic, Partitions: slices.Compact(numbers)})
+	for topic, numbers := range byTopic {
+		req.Topics = append(req.Topics, kmsg.AddPartitionsToTxnRequestTopic{Topic: topic, Partitions: numbers})
 	}
 	return req
 }

@@ -120,6 +120,8 @@ func TestHintIsSentOnlyWhereItHelps(t *testing.T) {
 		key := []byte("k")
 		s.mustPublishRecord(router.Record{Topic: "unreplicated", Key: key})
 		s.mustPublishRecord(router.Record{Topic: "local", Key: key})
+		s.takeAdded()
+
 		for _, c := range []struct {
 			name   string
 			record router.Record
@@ -134,6 +136,7 @@ func TestHintIsSentOnlyWhereItHelps(t *testing.T) {
 			{"one replica", router.Record{Topic: "unreplicated", Key: key}, nil},
 			{"an unknown leader", router.Record{Topic: "new", Key: key}, nil},
 		} {
+			time.Sleep(markerDelay)
 			s.mustPublishRecord(c.record)
 			if got := s.takeAdded(); !slices.Equal(got, c.want) {
 				t.Errorf("with %s, the hints are %q, want %q", c.name, got, c.want)
@@ -144,6 +147,95 @@ func TestHintIsSentOnlyWhereItHelps(t *testing.T) {
 		s.mustPublish()
 		if got := s.takeAdded(); got != nil {
 			t.Errorf("a session's first transaction has the hints %q", got)
+		}
+	})
+}
+
+// In virtual time, only the relay's own pauses take any time.
+func TestTransactionAsksInsteadOfPausing(t *testing.T) {
+	keyless := router.Record{Topic: "events"} // the hint has only the checkpoint's partition
+	for name, c := range map[string]struct {
+		versions *kversion.Versions
+		record   router.Record
+		answer   *kerr.Error
+		times    int
+		want     time.Duration
+	}{
+		"an idle coordinator": {kversion.Stable(), keyless, nil, 0, 0},
+		"a briefly busy one":  {kversion.Stable(), keyless, kerr.ConcurrentTransactions, quickHints, 0},
+		"a busy one":          {kversion.Stable(), keyless, kerr.ConcurrentTransactions, quickHints + 5, 5 * concurrentBackoff},
+		"a failed hint":       {kversion.Stable(), keyless, kerr.UnknownTopicOrPartition, 1, markerDelay},
+		"a large event":       {kversion.Stable(), router.Record{Topic: "events", Value: make([]byte, hintBytes)}, nil, 0, markerDelay},
+		"the older protocol":  {kversion.V3_9_0(), keyless, nil, 0, markerDelay},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := startHintedStream(t, c.versions)
+				s.failHints(c.answer, c.times)
+
+				began := time.Now()
+				s.mustPublishRecord(c.record)
+				if took := time.Since(began); took != c.want {
+					t.Errorf("the transaction took %v, want %v", took, c.want)
+				}
+			})
+		})
+	}
+}
+
+// If commits are slow, so is their completion.
+func TestHintFollowsSlowCommitForLonger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const commit = 10 * time.Millisecond
+		s := startHintedStream(t, kversion.Stable())
+		s.k.fake.ControlKey(kmsg.EndTxn.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+			s.k.fake.SleepControl(func() { time.Sleep(commit) })
+			return nil, nil, false
+		})
+		s.mustPublish()
+		s.takeAdded()
+
+		for pause, want := range map[time.Duration]int{2 * commit: 1, 3 * commit: 0} {
+			time.Sleep(pause)
+			s.mustPublishRecord(router.Record{Topic: "events"})
+			if got := s.takeAdded(); len(got) != want {
+				t.Errorf("%v after a commit, the hints are %q, want %d", pause, got, want)
+			}
+		}
+	})
+}
+
+// Events arrive while the coordinator adds the partitions. They join in order, up to the first for another partition.
+func TestEventsOfHintedPartitionsJoin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startHintedStream(t, kversion.Stable())
+		if _, err := s.k.admin.CreateTopic(t.Context(), 1, 2, nil, "other"); err != nil {
+			t.Fatal(err)
+		}
+		s.mustPublishRecord(router.Record{Topic: "other"})
+
+		s.k.fake.ControlKey(kmsg.AddPartitionsToTxn.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+			s.k.fake.SleepControl(func() { time.Sleep(10 * time.Millisecond) })
+			return nil, nil, false
+		})
+		s.produceFor(t, s.to, 3, "events")
+		s.SendNow()
+		time.Sleep(5 * time.Millisecond)
+
+		s.produceFor(t, s.to, 4, "events")
+		s.produceFor(t, s.to, 5, "other")
+		s.produceFor(t, s.to, 6, "events")
+		s.SendNow()
+		time.Sleep(10 * time.Millisecond)
+		if n := s.Outstanding(); n != 2 {
+			t.Errorf("%d events have missed the transaction, want 2", n)
+		}
+
+		if failed := s.to.wait(t, 6); len(failed) > 0 {
+			t.Fatal(failed)
+		}
+		if saved := s.resume(t, "shard"); saved.Position.XID != 6 {
+			t.Errorf("the checkpoint follows event %d, want 6", saved.Position.XID)
 		}
 	})
 }
@@ -225,7 +317,6 @@ func TestRecordsWaitForHint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startHintedStream(t, kversion.Stable())
 		s.failHints(kerr.ConcurrentTransactions, -1)
-		time.Sleep(markerDelay)
 
 		began := time.Now()
 		s.mustPublish()
@@ -266,7 +357,7 @@ func TestEventsJoinDuringHint(t *testing.T) {
 				txs := s.mode.(*transactions)
 				s.failHints(kerr.ConcurrentTransactions, 10)
 				s.produceFor(t, s.to, 2, "events")
-				time.Sleep(markerDelay + 3*concurrentBackoff + concurrentBackoff/2) // between two tries
+				time.Sleep(3*concurrentBackoff + concurrentBackoff/2) // between two tries
 
 				if failure != nil {
 					txs.fail(failure)

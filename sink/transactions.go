@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/timing"
 )
 
 // transactions implements exactly-once delivery. Events and the checkpoint that records them as
@@ -79,7 +78,7 @@ const (
 
 	// Kafka acknowledges a commit before it has written all markers. A transaction that begins in
 	// that interval is delayed by 20 ms (add.partitions.to.txn.retry.backoff.ms), so a short pause
-	// is cheaper. On one busy broker, 80-95% of consecutive transactions were delayed without a
+	// is cheaper if no hint can be sent. On one busy broker, 80-95% of consecutive transactions were delayed without a
 	// pause, 5% with 2 ms, and under 1% with 4 ms.
 	markerDelay = 4 * time.Millisecond
 
@@ -240,7 +239,6 @@ func (txs *transactions) finish(ctx context.Context, err error) {
 
 // fill begins a transaction and produces queued records until it is time to commit.
 func (txs *transactions) fill(ctx context.Context) error {
-	_ = timing.Sleep(ctx, time.Until(txs.committedAt.Add(markerDelay)))
 	client := txs.p.client.Load()
 	commitNow, err := txs.take(txs.pacing.limit)
 	if err != nil {
@@ -251,7 +249,7 @@ func (txs *transactions) fill(ctx context.Context) error {
 		return err
 	}
 
-	requested, err := txs.hint(ctx, client)
+	requested, err := txs.awaitCoordinator(ctx, client)
 	if err != nil {
 		return err
 	}
@@ -321,11 +319,18 @@ func (txs *transactions) takeError() error {
 // take moves queued entries into the transaction until it has limit bytes. It returns whether a
 // commit was requested, and the error passed to fail.
 func (txs *transactions) take(limit int) (commitNow bool, err error) {
+	return txs.takeWhile(anyEntry, limit)
+}
+
+func anyEntry(*Entry) bool { return true }
+
+// takeWhile is take, but stops at the first entry that does not fit.
+func (txs *transactions) takeWhile(fits func(*Entry) bool, limit int) (commitNow bool, err error) {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 
 	n := 0
-	for ; n < len(txs.mu.queue) && txs.size < limit; n++ {
+	for ; n < len(txs.mu.queue) && txs.size < limit && fits(txs.mu.queue[n]); n++ {
 		txs.size += txs.mu.queue[n].size
 		txs.open = append(txs.open, txs.mu.queue[n].receipt)
 	}
