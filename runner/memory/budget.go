@@ -14,6 +14,10 @@ const (
 
 	// The limit grows in multiples of step.
 	step = 8 << 20
+
+	// headroom is added to a default limit, but not to the buffers that derive from it. Once the marks lag, those
+	// buffers are full, and without it the garbage collector would run constantly.
+	headroom = 8 << 20
 )
 
 // budget holds what determines the memory limit of a process.
@@ -46,9 +50,9 @@ func (b budget) limit() size.Bytes {
 	case b.explicit:
 		return b.configured
 	case b.container > 0:
-		return max(b.configured, min(b.preferred(), b.container/3*2))
+		return max(b.configured, min(b.preferred()+headroom, b.container/3*2))
 	}
-	return b.preferred()
+	return b.preferred() + headroom
 }
 
 // limitWithDeadLetters also raises an explicit limit that has no room for them. They cannot be freed, so a lower

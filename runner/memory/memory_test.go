@@ -22,15 +22,20 @@ func TestBudget(t *testing.T) {
 		limit                        size.Bytes
 		remedy                       string
 	}{
-		{name: "below half a step", topics: 56, limit: 64 * mib},
-		{name: "above half a step", topics: 57, limit: 72 * mib},
-		{name: "100 topics", topics: 100, limit: 72 * mib},
+		{name: "default", limit: 72 * mib},
+		{name: "explicit default", explicit: 64 * mib, limit: 64 * mib},
+		{name: "default in a container", container: 128 * mib, limit: 72 * mib},
+		{name: "default in a small container", container: 102 * mib, limit: 68 * mib},
+		{name: "default in a tiny container", container: 64 * mib, limit: 64 * mib},
+		{name: "below half a step", topics: 56, limit: 72 * mib},
+		{name: "above half a step", topics: 57, limit: 80 * mib},
+		{name: "100 topics", topics: 100, limit: 80 * mib},
 		{name: "100 topics in a tiny container", topics: 100, container: 64 * mib, limit: 64 * mib},
-		{name: "100 topics with a low GOMEMLIMIT", topics: 100, goLimit: 32 * mib, limit: 72 * mib},
+		{name: "100 topics with a low GOMEMLIMIT", topics: 100, goLimit: 32 * mib, limit: 80 * mib},
 		{name: "Helm chart below a step", topics: 113, explicit: 64 * mib, container: 128 * mib, limit: 64 * mib},
 		{name: "Helm chart above a step", topics: 114, explicit: 64 * mib, container: 128 * mib, limit: 64 * mib, remedy: "set RELAY_MEMORY_LIMIT=72MiB"},
 		{name: "limit within a step of the need", topics: 200, explicit: 72 * mib, limit: 72 * mib},
-		{name: "many topics", topics: 500, limit: 96 * mib},
+		{name: "many topics", topics: 500, limit: 104 * mib},
 		{name: "few topics at the minimum", topics: 100, explicit: 32 * mib, limit: 32 * mib},
 		{name: "low limit", topics: 500, explicit: 64 * mib, limit: 64 * mib, remedy: "set RELAY_MEMORY_LIMIT=96MiB"},
 		{name: "advised limit", topics: 500, explicit: 96 * mib, container: 144 * mib, limit: 96 * mib},
@@ -39,8 +44,8 @@ func TestBudget(t *testing.T) {
 		{name: "small container", topics: 500, container: 120 * mib, limit: 80 * mib, remedy: "give the container at least 144MiB"},
 		{name: "tiny container", topics: 500, container: 64 * mib, limit: 64 * mib, remedy: "give the container at least 144MiB"},
 		{name: "advised container", topics: 500, container: 144 * mib, limit: 96 * mib},
-		{name: "unlimited container", topics: 500, container: math.MaxInt64, limit: 96 * mib},
-		{name: "low GOMEMLIMIT", topics: 500, goLimit: 40 * mib, limit: 96 * mib, remedy: "set GOMEMLIMIT=64MiB"},
+		{name: "unlimited container", topics: 500, container: math.MaxInt64, limit: 104 * mib},
+		{name: "low GOMEMLIMIT", topics: 500, goLimit: 40 * mib, limit: 104 * mib, remedy: "set GOMEMLIMIT=64MiB"},
 		{name: "advised GOMEMLIMIT", topics: 500, explicit: 64 * mib, goLimit: 64 * mib, limit: 64 * mib},
 	} {
 		b := budget{configured: 64 * mib, standard: 64 * mib, goLimit: c.goLimit, container: c.container, topics: c.topics, partitions: 12 * c.topics}
@@ -78,7 +83,7 @@ func TestLimiter(t *testing.T) {
 		with, without             int64 // Go's limit with and without the topics
 		warnings                  int
 	}{
-		{"default", "", "", 80 * mib, 48 * mib, 0},
+		{"default", "", "", 88 * mib, 56 * mib, 0},
 		{"RELAY_MEMORY_LIMIT", "", "64MiB", 32 * mib, 32 * mib, 1},
 		{"GOMEMLIMIT", "40MiB", "", initial, initial, 1},
 	} {
@@ -106,7 +111,7 @@ func TestLimiter(t *testing.T) {
 	}
 }
 
-// The limit rises after half a step, and the warning follows after a whole one.
+// The limit rises after half a step, and the warning follows once the container cannot hold a whole one.
 func TestLimiterFollowsEachTopic(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
 	t.Setenv("GOMEMLIMIT", "")
@@ -115,14 +120,14 @@ func TestLimiterFollowsEachTopic(t *testing.T) {
 	settings.Config.Relay.MemoryLimit = 64 * mib
 	var log strings.Builder
 	l := NewLimiter(settings, slog.New(slog.NewTextHandler(&log, nil)))
-	l.mu.budget.container = 102 * mib // allows 68 MiB
+	l.mu.budget.container = 114 * mib // allows 76 MiB
 	l.Resize(config.Usage{Relays: 1})
 
-	for topics := 1; topics <= 200; topics++ {
+	for topics := 1; topics <= 250; topics++ {
 		l.AddTopics(1, 12)
-		raised := debug.SetMemoryLimit(-1) > 64*mib-outsideHeap
+		raised := debug.SetMemoryLimit(-1) > 72*mib-outsideHeap
 		warnings := strings.Count(log.String(), "level=WARN")
-		if raised != (topics >= 57) || warnings != topics/114 {
+		if raised != (topics >= 57) || warnings != topics/228 {
 			t.Fatalf("%d topics: raised is %t, with %d warnings", topics, raised, warnings)
 		}
 	}

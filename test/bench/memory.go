@@ -9,8 +9,8 @@ import (
 
 const (
 	memoryBacklog = 10 // multiple of --rows in the sections that measure memory
-	// defaultMemoryLimit is the default of RELAY_MEMORY_LIMIT, in bytes.
-	defaultMemoryLimit = 64 << 20
+	// defaultMemoryLimit is the limit of a process without RELAY_MEMORY_LIMIT, in bytes.
+	defaultMemoryLimit = 72 << 20
 )
 
 func (b *bench) messageMemory(ctx context.Context) error {

@@ -24,7 +24,7 @@ import (
 const profileCommand = "profiled-relay"
 
 // memoryLimit is the Go memory limit that walrelay run derives from the default RELAY_MEMORY_LIMIT.
-const memoryLimit = 46 << 20
+const memoryLimit = 40 << 20
 
 // profiledRelay runs a relay with CPU profiling and writes a heap profile on exit.
 func profiledRelay(args []string) (err error) {
