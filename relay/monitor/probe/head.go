@@ -20,6 +20,10 @@ import (
 const (
 	headRows   = 1000       // ReadHead reads at most this many rows
 	countLimit = 10_000_000 // CountBacklog counts at most this many
+
+	// countSettings allow for millions of rows that no vacuum has seen, each of which takes about a microsecond on an idle
+	// server. A longer timeout would delay the other figures, and any ALTER TABLE together with the writers that wait for it.
+	countSettings = postgres.ShortSettings + "; SET LOCAL statement_timeout = '10s'"
 )
 
 // Backlog selects the rows that Kafka has not acknowledged.
@@ -123,12 +127,15 @@ func pagesSQL(info table.Info) string {
 // its xmin, so it looks too recent only after 2^32 transactions.
 func withEpoch(xid uint32, next uint64) uint64 { return next - min(next, uint64(uint32(next)-xid)) }
 
-// CountBacklog counts the rows of a backlog, up to countLimit. It has a short timeout; see postgres.IsTimeout.
+// CountBacklog counts the rows of a backlog, up to countLimit. It can time out; see postgres.IsTimeout.
 func CountBacklog(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, b Backlog) (rows int64, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
-	err = postgres.WithShortTimeout(ctx, conn, func(pgx.Tx) error {
+	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, countSettings); err != nil {
+			return err
+		}
 		return postgres.Once(ctx, conn, fmt.Sprintf("/* walrelay:pending-count */ SELECT count(*) FROM (SELECT FROM %s WHERE %s OFFSET %d LIMIT %d) t",
 			o.Table.SQL(), backlogWhere(o, info, b), b.Skip, countLimit)).Scan(&rows)
 	})

@@ -118,3 +118,18 @@ func TestFailedQueriesDoNotHideTheLag(t *testing.T) {
 	}
 	r.Await(t, "count pending rows in")
 }
+
+// A changed aggregate makes the count take as long as that of millions of rows.
+func TestSlowCountOfBacklogSucceeds(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	insertCreatedAt(t, f, 1234, "now()")
+	f.DB.Exec(t, `CREATE FUNCTION slow_increment(n bigint) RETURNS bigint LANGUAGE sql AS
+		'SELECT n + 1 FROM pg_sleep(CASE n WHEN 1233 THEN 2.5 ELSE 0 END)';
+		UPDATE pg_aggregate SET aggtransfn = 'slow_increment'::regproc WHERE aggfnoid = 'pg_catalog.count()'::regprocedure`) // in this database only
+
+	s, err := relay.Admin(f.Config(t).RelayOptions()).Peek(t.Context())
+	if err != nil || s.Pending == nil || *s.Pending != 1234 {
+		t.Errorf("the status has %+v, %v, %v", s.Backlog, s.ToDo, err)
+	}
+}
