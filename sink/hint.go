@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -36,9 +37,10 @@ const (
 	hintTries     = 3
 )
 
-// hints is what one client knows about the use of hints. Its fields, except nearby, need transactions.busy.
+// hints is what one client knows about the use of hints. Its fields, except fastest, need transactions.busy.
 type hints struct {
-	nearby    atomic.Bool    // a broker has answered within hintRoundTrip
+	fastest atomic.Pointer[time.Duration] // of all answers; nil before the first
+
 	committed *producerEpoch // of the last commit; nil before the first
 	bytes     int            // of that transaction
 	failures  int
@@ -48,15 +50,23 @@ type hints struct {
 
 // OnBrokerE2E is a kgo hook.
 func (h *hints) OnBrokerE2E(_ kgo.BrokerMetadata, _ int16, e2e kgo.BrokerE2E) {
-	if e2e.Err() == nil && e2e.DurationE2E() <= hintRoundTrip {
-		h.nearby.Store(true)
+	if e2e.Err() == nil && e2e.DurationE2E() < h.network() {
+		h.fastest.Store(new(e2e.DurationE2E()))
 	}
+}
+
+// network returns the time that a request spends between the relay and the nearest broker.
+func (h *hints) network() time.Duration {
+	if fastest := h.fastest.Load(); fastest != nil {
+		return *fastest
+	}
+	return math.MaxInt64
 }
 
 // epoch returns the client's epoch, and whether it may send a hint. That requires a commit to have changed
 // the epoch, because with the older protocol a late hint would open a transaction.
 func (h *hints) epoch(ctx context.Context, client *kgo.Client) (producerEpoch, bool) {
-	if h.committed == nil || !h.nearby.Load() || h.refused || time.Now().Before(h.notBefore) {
+	if h.committed == nil || h.network() > hintRoundTrip || h.refused || time.Now().Before(h.notBefore) {
 		return producerEpoch{}, false
 	}
 
@@ -72,10 +82,11 @@ func (txs *transactions) awaitCoordinator(ctx context.Context, client *kgo.Clien
 		return false, err
 	}
 
-	fits := added.includes // another partition would need a further change of the transaction
-	if added == nil {
+	fits := anyEntry
+	if added != nil {
+		fits = added.includes // another partition would need a further change of the transaction
+	} else {
 		_ = timing.Sleep(ctx, time.Until(txs.committedAt.Add(markerDelay)))
-		fits = anyEntry
 	}
 
 	requested, err := txs.takeWhile(fits, txs.pacing.limit)
@@ -123,10 +134,12 @@ func (txs *transactions) hint(ctx context.Context, client *kgo.Client) (added pa
 	return added, commitNow, nil
 }
 
-// mayBeCompleting reports whether the last commit is so recent that the coordinator may still reject a transaction.
-// It has to write the markers and then its own log, each of which takes about as long as the commit did.
+// mayBeCompleting reports whether the coordinator may need longer to complete the last commit than a hint needs to
+// find that out. It writes the markers and then its own log, each of which takes about as long as its part of the commit.
 func (txs *transactions) mayBeCompleting() bool {
-	return time.Since(txs.committedAt) < max(markerDelay, 3*txs.pacing.roundTrip)
+	network := txs.hints.network()
+	completion := max(markerDelay, 3*(txs.pacing.roundTrip-network))
+	return time.Until(txs.committedAt.Add(completion)) > network
 }
 
 // finished records the result of a hint.

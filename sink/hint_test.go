@@ -205,6 +205,50 @@ func TestHintFollowsSlowCommitForLonger(t *testing.T) {
 	})
 }
 
+func TestSingleLeaderGetsHintOnlyIfThatIsQuickerThanPausing(t *testing.T) {
+	const ms = time.Millisecond
+	for _, c := range []struct {
+		network, commit, since time.Duration
+		want                   bool
+	}{
+		{network: 1 * ms, commit: 2 * ms, since: 2 * ms, want: true},
+		{network: 1 * ms, commit: 2 * ms, since: 3 * ms},
+		{network: 6 * ms, commit: 7 * ms},
+		{network: 6 * ms, commit: 16 * ms, since: 20 * ms, want: true}, // the brokers replicate slowly
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			txs := transactions{hints: new(hints), pacing: pacing{roundTrip: c.commit}, committedAt: time.Now().Add(-c.since)}
+			txs.hints.fastest.Store(&c.network)
+			if got := txs.mayBeCompleting(); got != c.want {
+				t.Errorf("%+v: got %t", c, got)
+			}
+		})
+	}
+}
+
+// The source is in the middle of a database transaction when the hint is sent, and then requests a commit.
+func TestCommitRequestedDuringHintIncludesAllEvents(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startHintedStream(t, kversion.Stable())
+		s.delayHints(10 * time.Millisecond)
+		s.produceFor(t, s.to, 2, "events")
+		time.Sleep(5 * time.Millisecond)
+
+		s.last = 2
+		s.mustPublishRecord(router.Record{Topic: "events"})
+		if n := s.metric(t, "walrelay_sink_transactions_total"); n != 2 {
+			t.Errorf("%v transactions have ended, want 2", n)
+		}
+	})
+}
+
+func (s *hintedStream) delayHints(by time.Duration) {
+	s.k.fake.ControlKey(kmsg.AddPartitionsToTxn.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+		s.k.fake.SleepControl(func() { time.Sleep(by) })
+		return nil, nil, false
+	})
+}
+
 // Events arrive while the coordinator adds the partitions. They join in order, up to the first for another partition.
 func TestEventsOfHintedPartitionsJoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -214,10 +258,7 @@ func TestEventsOfHintedPartitionsJoin(t *testing.T) {
 		}
 		s.mustPublishRecord(router.Record{Topic: "other"})
 
-		s.k.fake.ControlKey(kmsg.AddPartitionsToTxn.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
-			s.k.fake.SleepControl(func() { time.Sleep(10 * time.Millisecond) })
-			return nil, nil, false
-		})
+		s.delayHints(10 * time.Millisecond)
 		s.produceFor(t, s.to, 3, "events")
 		s.SendNow()
 		time.Sleep(5 * time.Millisecond)
@@ -244,13 +285,14 @@ func TestHintNeedsNearbyBroker(t *testing.T) {
 	var h hints
 	h.OnBrokerE2E(kgo.BrokerMetadata{}, 0, kgo.BrokerE2E{TimeToRead: 70 * time.Millisecond})
 	h.OnBrokerE2E(kgo.BrokerMetadata{}, 0, kgo.BrokerE2E{ReadErr: errors.New("connection reset")})
-	if h.nearby.Load() {
+	if h.network() <= hintRoundTrip {
 		t.Error("a slow answer or a quick failure counts as nearby")
 	}
 
 	h.OnBrokerE2E(kgo.BrokerMetadata{}, 0, kgo.BrokerE2E{TimeToRead: time.Millisecond})
-	if !h.nearby.Load() {
-		t.Error("a quick answer does not count as nearby")
+	h.OnBrokerE2E(kgo.BrokerMetadata{}, 0, kgo.BrokerE2E{TimeToRead: 5 * time.Millisecond})
+	if got := h.network(); got != time.Millisecond {
+		t.Errorf("the network takes %v, want the quickest answer", got)
 	}
 }
 

@@ -77,9 +77,9 @@ const (
 	idleDelay = time.Second
 
 	// Kafka acknowledges a commit before it has written all markers. A transaction that begins in
-	// that interval is delayed by 20 ms (add.partitions.to.txn.retry.backoff.ms), so a short pause
-	// is cheaper if no hint can be sent. On one busy broker, 80-95% of consecutive transactions were delayed without a
-	// pause, 5% with 2 ms, and under 1% with 4 ms.
+	// that interval is delayed by 20 ms (add.partitions.to.txn.retry.backoff.ms), so unless a hint
+	// has succeeded, a short pause is cheaper. On one busy broker, 80-95% of consecutive transactions
+	// were delayed without a pause, 5% with 2 ms, and under 1% with 4 ms.
 	markerDelay = 4 * time.Millisecond
 
 	// commitTimeout limits a commit, which kgo would resend forever. It exceeds TransactionTimeout,
@@ -324,7 +324,7 @@ func (txs *transactions) take(limit int) (commitNow bool, err error) {
 
 func anyEntry(*Entry) bool { return true }
 
-// takeWhile is take, but stops at the first entry that does not fit.
+// takeWhile is take, but stops at the first entry that does not fit. A requested commit is then left to the next call.
 func (txs *transactions) takeWhile(fits func(*Entry) bool, limit int) (commitNow bool, err error) {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
@@ -337,6 +337,10 @@ func (txs *transactions) takeWhile(fits func(*Entry) bool, limit int) (commitNow
 
 	txs.unsent = append(txs.unsent, txs.mu.queue[:n]...)
 	txs.mu.queue = slices.Delete(txs.mu.queue, 0, n)
+	if len(txs.mu.queue) > 0 && txs.size < limit {
+		return false, txs.mu.err
+	}
+
 	commitNow = txs.mu.commitNow
 	txs.mu.commitNow = commitNow && len(txs.mu.queue) > 0 // commit the entries still queued promptly too
 	return commitNow, txs.mu.err
