@@ -39,7 +39,7 @@ var metricSections = []struct{ title, prefix, intro string }{
 	{"The outbox", "outbox_", `'outbox_pending', 'outbox_lag_seconds', 'outbox_led' and 'outbox_set_aside' describe the table, so the leader and every standby
 report them. Aggregate them with 'max', not 'sum'. They are absent while PostgreSQL is unreachable, because an old value would look like a healthy one.
 
-'outbox_pending' counts up to ten million rows. It is absent if counting takes more than 10 s, but 'outbox_lag_seconds' usually remains available.
+'outbox_pending' counts up to ten million rows. It is absent if counting takes more than 5 s, but 'outbox_lag_seconds' usually remains available.
 If any query for the metrics fails or times out, the relay logs 'a monitoring query failed', and omits only the metrics that depend on it.
 
 'outbox_lag_seconds' is an estimate. It can be too low by up to a minute, because the relay samples the table periodically. It can be too high for the rows of a

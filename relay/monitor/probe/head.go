@@ -22,8 +22,8 @@ const (
 	countLimit = 10_000_000 // CountBacklog counts at most this many
 
 	// countSettings allow for millions of rows that no vacuum has seen, each of which takes about a microsecond on an idle
-	// server. A longer timeout would delay the other figures, and any ALTER TABLE together with the writers that wait for it.
-	countSettings = postgres.ShortSettings + "; SET LOCAL statement_timeout = '10s'"
+	// server. A longer timeout would make the status outdated, and let the count's table lock outlast the wait of a migration.
+	countSettings = postgres.ShortSettings + "; SET LOCAL statement_timeout = '5s'"
 )
 
 // Backlog selects the rows that Kafka has not acknowledged.
