@@ -46,8 +46,8 @@ func (r *rangeStatement) close(ctx context.Context) error {
 	return prepared.Close(ctx)
 }
 
-// usesRanges reports whether the keys identify a row without further checks. A table that is partitioned
-// by time is excluded, because the scan would lock all its partitions.
+// usesRanges reports whether a batch may be tried as a range or a lookup, for which the keys must identify a row without
+// further checks. A table that is partitioned by time is excluded, because a range would lock all its partitions.
 func (t Target) usesRanges() bool {
 	return t.MinRangeRows > 0 && t.Generation == "" && !t.RequireUnique && t.PartitionedBy == ""
 }
@@ -120,6 +120,7 @@ func (t Target) rangeSQL() string {
 }
 
 // lookupSQL returns the statement for other keys, with the parameters of inputSQL. Each input row must match exactly one row.
+// It finds none in a partitioned table, so that falls back to the general statement.
 func (t Target) lookupSQL() string {
 	found := `found (ctid) as materialized (
 			select (select min(o.ctid) from {table} o where {same} and ` + t.freeSQL() + ` having count(*) = 1)
