@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math"
 	"sync/atomic"
 	"time"
 
@@ -37,10 +36,9 @@ const (
 	hintTries     = 3
 )
 
-// hints is what one client knows about the use of hints. Its fields, except fastest, need transactions.busy.
+// hints is what one client knows about the use of hints. Its fields, except nearby, need transactions.busy.
 type hints struct {
-	fastest atomic.Pointer[time.Duration] // of all answers; nil before the first
-
+	nearby    atomic.Bool    // a broker has answered within hintRoundTrip
 	committed *producerEpoch // of the last commit; nil before the first
 	bytes     int            // of that transaction
 	failures  int
@@ -50,23 +48,15 @@ type hints struct {
 
 // OnBrokerE2E is a kgo hook.
 func (h *hints) OnBrokerE2E(_ kgo.BrokerMetadata, _ int16, e2e kgo.BrokerE2E) {
-	if e2e.Err() == nil && e2e.DurationE2E() < h.network() {
-		h.fastest.Store(new(e2e.DurationE2E()))
+	if e2e.Err() == nil && e2e.DurationE2E() <= hintRoundTrip {
+		h.nearby.Store(true)
 	}
-}
-
-// network returns the time that a request spends between the relay and the nearest broker.
-func (h *hints) network() time.Duration {
-	if fastest := h.fastest.Load(); fastest != nil {
-		return *fastest
-	}
-	return math.MaxInt64
 }
 
 // epoch returns the client's epoch, and whether it may send a hint. That requires a commit to have changed
 // the epoch, because with the older protocol a late hint would open a transaction.
 func (h *hints) epoch(ctx context.Context, client *kgo.Client) (producerEpoch, bool) {
-	if h.committed == nil || h.network() > hintRoundTrip || h.refused || time.Now().Before(h.notBefore) {
+	if h.committed == nil || !h.nearby.Load() || h.refused || time.Now().Before(h.notBefore) {
 		return producerEpoch{}, false
 	}
 
@@ -104,8 +94,8 @@ func (txs *transactions) hint(ctx context.Context, client *kgo.Client) (added pa
 	epoch, allowed := txs.hints.epoch(limited, client)
 	for try := 0; allowed && max(txs.size, txs.hints.bytes) <= hintBytes; try++ {
 		partitions, leaders := txs.knownPartitions(client)
-		busy := try > 0 || txs.mayBeCompleting()
-		if leaders == 0 || (leaders == 1 && !busy) {
+		helps := leaders > 1 || try > 0 || txs.hintBeatsPause()
+		if leaders == 0 || !helps {
 			break
 		}
 
@@ -134,12 +124,10 @@ func (txs *transactions) hint(ctx context.Context, client *kgo.Client) (added pa
 	return added, commitNow, nil
 }
 
-// mayBeCompleting reports whether the coordinator may need longer to complete the last commit than a hint needs to
-// find that out. It writes the markers and then its own log, each of which takes about as long as its part of the commit.
-func (txs *transactions) mayBeCompleting() bool {
-	network := txs.hints.network()
-	completion := max(markerDelay, 3*(txs.pacing.roundTrip-network))
-	return time.Until(txs.committedAt.Add(completion)) > network
+// hintBeatsPause reports whether a hint probably takes less time than what remains of markerDelay. Like a commit, it
+// needs a round trip and a write of the coordinator, so it does not with a distant, replicated or overloaded broker.
+func (txs *transactions) hintBeatsPause() bool {
+	return txs.pacing.roundTrip < time.Until(txs.committedAt.Add(markerDelay))
 }
 
 // finished records the result of a hint.

@@ -183,44 +183,26 @@ func TestTransactionAsksInsteadOfPausing(t *testing.T) {
 	}
 }
 
-// If commits are slow, so is their completion.
-func TestHintFollowsSlowCommitForLonger(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const commit = 10 * time.Millisecond
-		s := startHintedStream(t, kversion.Stable())
-		s.k.fake.ControlKey(kmsg.EndTxn.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
-			s.k.fake.SleepControl(func() { time.Sleep(commit) })
-			return nil, nil, false
-		})
-		s.mustPublish()
-		s.takeAdded()
-
-		for pause, want := range map[time.Duration]int{2 * commit: 1, 3 * commit: 0} {
-			time.Sleep(pause)
-			s.mustPublishRecord(router.Record{Topic: "events"})
-			if got := s.takeAdded(); len(got) != want {
-				t.Errorf("%v after a commit, the hints are %q, want %d", pause, got, want)
-			}
-		}
-	})
-}
-
 func TestSingleLeaderGetsHintOnlyIfThatIsQuickerThanPausing(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {
-		network, commit, since time.Duration
-		want                   bool
+		commit, pause time.Duration
+		want          int
 	}{
-		{network: 1 * ms, commit: 2 * ms, since: 2 * ms, want: true},
-		{network: 1 * ms, commit: 2 * ms, since: 3 * ms},
-		{network: 6 * ms, commit: 7 * ms},
-		{network: 6 * ms, commit: 16 * ms, since: 20 * ms, want: true}, // the brokers replicate slowly
+		{commit: 1 * ms, pause: 2 * ms, want: 1},
+		{commit: 1 * ms, pause: 3 * ms},
+		{commit: 6 * ms},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			txs := transactions{hints: new(hints), pacing: pacing{roundTrip: c.commit}, committedAt: time.Now().Add(-c.since)}
-			txs.hints.fastest.Store(&c.network)
-			if got := txs.mayBeCompleting(); got != c.want {
-				t.Errorf("%+v: got %t", c, got)
+			s := startHintedStream(t, kversion.Stable())
+			s.delay(kmsg.EndTxn, c.commit)
+			s.mustPublish()
+			s.takeAdded()
+
+			time.Sleep(c.pause)
+			s.mustPublishRecord(router.Record{Topic: "events"})
+			if got := s.takeAdded(); len(got) != c.want {
+				t.Errorf("%+v: the hints are %q", c, got)
 			}
 		})
 	}
@@ -230,7 +212,7 @@ func TestSingleLeaderGetsHintOnlyIfThatIsQuickerThanPausing(t *testing.T) {
 func TestCommitRequestedDuringHintIncludesAllEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startHintedStream(t, kversion.Stable())
-		s.delayHints(10 * time.Millisecond)
+		s.delay(kmsg.AddPartitionsToTxn, 10*time.Millisecond)
 		s.produceFor(t, s.to, 2, "events")
 		time.Sleep(5 * time.Millisecond)
 
@@ -242,8 +224,8 @@ func TestCommitRequestedDuringHintIncludesAllEvents(t *testing.T) {
 	})
 }
 
-func (s *hintedStream) delayHints(by time.Duration) {
-	s.k.fake.ControlKey(kmsg.AddPartitionsToTxn.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+func (s *hintedStream) delay(key kmsg.Key, by time.Duration) {
+	s.k.fake.ControlKey(key.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
 		s.k.fake.SleepControl(func() { time.Sleep(by) })
 		return nil, nil, false
 	})
@@ -258,7 +240,7 @@ func TestEventsOfHintedPartitionsJoin(t *testing.T) {
 		}
 		s.mustPublishRecord(router.Record{Topic: "other"})
 
-		s.delayHints(10 * time.Millisecond)
+		s.delay(kmsg.AddPartitionsToTxn, 10*time.Millisecond)
 		s.produceFor(t, s.to, 3, "events")
 		s.SendNow()
 		time.Sleep(5 * time.Millisecond)
@@ -285,14 +267,13 @@ func TestHintNeedsNearbyBroker(t *testing.T) {
 	var h hints
 	h.OnBrokerE2E(kgo.BrokerMetadata{}, 0, kgo.BrokerE2E{TimeToRead: 70 * time.Millisecond})
 	h.OnBrokerE2E(kgo.BrokerMetadata{}, 0, kgo.BrokerE2E{ReadErr: errors.New("connection reset")})
-	if h.network() <= hintRoundTrip {
+	if h.nearby.Load() {
 		t.Error("a slow answer or a quick failure counts as nearby")
 	}
 
 	h.OnBrokerE2E(kgo.BrokerMetadata{}, 0, kgo.BrokerE2E{TimeToRead: time.Millisecond})
-	h.OnBrokerE2E(kgo.BrokerMetadata{}, 0, kgo.BrokerE2E{TimeToRead: 5 * time.Millisecond})
-	if got := h.network(); got != time.Millisecond {
-		t.Errorf("the network takes %v, want the quickest answer", got)
+	if !h.nearby.Load() {
+		t.Error("a quick answer does not count as nearby")
 	}
 }
 
