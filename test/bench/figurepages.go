@@ -121,7 +121,7 @@ func (f figures) describeRun() string {
 		{"Debezium's warm-up", grouped(warmUpBacklogs*warmUpFactor*s.Rows) + " events in backlogs, followed by steady load at both rates"},
 		{"The broker's warm-up", fmt.Sprintf("%s records, and %g s of transactions", grouped(warmRecords), s.transactionWarmUp().Seconds())},
 		{"Polling worker", f.of(latencyPart, "worker").Settings},
-		{"Backlog", fmt.Sprintf("%s events, or %s large ones, in transactions of %d", grouped(s.Rows), grouped(s.Rows/largeBacklogDivisor), perTransaction)},
+		{"Backlog", fmt.Sprintf("%s events, or %s large ones, in transactions of %d or 1", grouped(s.Rows), grouped(s.Rows/largeBacklogDivisor), perTransaction)},
 		{"Steady load", fmt.Sprintf("%g s per round for the main comparison at %d events/s, %g s for sizing, and otherwise %g s",
 			s.window().Seconds(), lowRate, s.sizingWindow().Seconds(), s.shortWindow().Seconds())},
 		{"The cluster's load", fmt.Sprintf("%g s per round at %d events/s, and %g s at %d",

@@ -12,6 +12,7 @@ import (
 const (
 	latencyPart    = "latency"
 	catchUpPart    = "catch-up"
+	singlesPart    = "single-events"
 	sizingPart     = "sizing"
 	busyPart       = "busy"
 	largePart      = "large-events"
@@ -81,7 +82,7 @@ func (s figureSizes) warmUps() []figurePart {
 }
 
 // parts lists what is published. after returns the time at which a share of the whole run has passed.
-// The first two parts have the most slack, so a slow machine loses rounds of the others first.
+// The first three parts have the most slack, so a slow machine loses rounds of the others first.
 func (s figureSizes) parts(rounds int, after func(share float64) time.Time) []figurePart {
 	phase := func(name string, share float64, trial peerTrial) peerPhase {
 		return peerPhase{name: name, rounds: rounds, deadline: after(share), measure: trial}
@@ -92,20 +93,26 @@ func (s figureSizes) parts(rounds int, after func(share float64) time.Time) []fi
 		sizing = append(sizing, peerPhase{name: "steady load", prefix: ratePrefix(rate), rounds: 1, measure: sized(holdRate(rate), 0, s.sizingWindow())})
 	}
 
-	largeDrain := phase("catch-up", 0.50, (*database).largeDrain)
+	largeDrain := phase("catch-up", 0.58, (*database).largeDrain)
 	largeDrain.warmUp = true
 	return []figurePart{
 		{latencyPart, latencyPeers, []peerPhase{phase("latency", 0.27, s.latencyTrial)}},
 		{catchUpPart, figurePeers, []peerPhase{phase("catch-up", 0.38, (*database).peerDrain)}},
+		{singlesPart, comparedPeers, []peerPhase{phase("catch-up", 0.46, (*database).singlesDrain)}},
 		{sizingPart, []string{"walrelay"}, sizing},
-		{busyPart, slices.Concat(comparedPeers, []string{polling}), []peerPhase{phase("insert", 0.47, bulkInsert().trial)}},
+		{busyPart, slices.Concat(comparedPeers, []string{polling}), []peerPhase{phase("insert", 0.55, bulkInsert().trial)}},
 		// Debezium's heap grows with large events, so they follow the parts that report its memory for small ones.
-		{largePart, comparedPeers, []peerPhase{largeDrain, phase("latency", 0.52, sized((*database).largeLatency, 0, s.shortWindow(), lowRate))}},
+		{largePart, comparedPeers, []peerPhase{largeDrain, phase("latency", 0.60, sized((*database).largeLatency, 0, s.shortWindow(), lowRate))}},
 		{snapshotPart, comparedPeers, []peerPhase{
-			phase("latency", 0.55, sized(underSnapshot((*database).agedLatency), s.snapshotRows(), s.shortWindow(), lowRate)),
+			phase("latency", 0.63, sized(underSnapshot((*database).agedLatency), s.snapshotRows(), s.shortWindow(), lowRate)),
 		}},
 		{replicatedPart, replicatedPeers, []peerPhase{phase("latency", 1, s.clusterTrial)}},
 	}
+}
+
+// singlesDrain is peerDrain with one event in each transaction, as most services write them.
+func (d *database) singlesDrain(ctx context.Context, p peer, r *peerResult) error {
+	return d.drainBacklog(ctx, p, d.rows, 1, r)
 }
 
 func ratePrefix(rate int) string { return fmt.Sprintf("%d events/s: ", rate) }

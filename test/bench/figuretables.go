@@ -56,12 +56,12 @@ func figureTables() map[string]figureTable {
 	p50 := atRate("Median latency", "ms", "p50", lowest)
 	p99 := atRate("p99 latency", "ms", "p99", lowest)
 	directP50 := atRate("Direct producer's median", "ms", "direct p50", nil)
-	directP99 := atRate("Direct producer's p99", "ms", "direct p99", nil)
 	cpu := atRate("Process CPU", "µs/event", "CPU", lowest)
 	serverCPU := atRate("PostgreSQL's CPU", "µs/event", "PostgreSQL CPU", lowest)
 	wal := atRate("WAL", "bytes/event", "WAL", lowest)
 	written := atRate("Writers' actual rate", "events/s", "achieved rate", nil)
 	catchUp := func(part string) figureRow { return figureRow{"Catch-up, events/s", part, completedFigure, highest} }
+	singles := figureRow{"Catch-up with one event per transaction, events/s", singlesPart, completedFigure, highest}
 	memory := func(part string) figureRow { return figureRow{"Peak memory, MiB", part, peakFigure, lowest} }
 	catchUpCost := func(part string) figureRow {
 		return figureRow{"PostgreSQL's CPU in catch-up, µs/event", part, "catch-up PostgreSQL CPU", lowest}
@@ -84,15 +84,18 @@ func figureTables() map[string]figureTable {
 	return map[string]figureTable{
 		summaryTable: {columns: compared, brief: true, ranked: true, rows: []figureRow{
 			p50(latencyPart, lowRate), p99(latencyPart, lowRate), replicatedMedian, replicatedP99,
-			catchUp(catchUpPart), memory(catchUpPart), serverCPU(latencyPart, lowRate), wal(latencyPart, lowRate), longestWait,
+			singles, memory(catchUpPart), serverCPU(latencyPart, lowRate), wal(latencyPart, lowRate), longestWait,
 		}},
 		"latency": {columns: compared, ranked: true, rows: []figureRow{
-			directP50(latencyPart, lowRate), directP99(latencyPart, lowRate), cpu(latencyPart, lowRate),
+			directP50(latencyPart, lowRate), cpu(latencyPart, lowRate),
 			p50(latencyPart, highRate), directP50(latencyPart, highRate),
-			p99(latencyPart, highRate), directP99(latencyPart, highRate),
+			p99(latencyPart, highRate),
 			serverCPU(latencyPart, highRate), cpu(latencyPart, highRate), written(latencyPart, highRate),
 		}},
-		"catch-up": {columns: compared, ranked: true, rows: []figureRow{catchUpCost(catchUpPart), catchUpCPU}},
+		"catch-up": {columns: compared, ranked: true, rows: []figureRow{
+			catchUp(catchUpPart), catchUpCost(catchUpPart), catchUpCPU,
+			{"PostgreSQL's CPU with one event per transaction, µs/event", singlesPart, "catch-up PostgreSQL CPU", lowest},
+		}},
 		"without-marks": {columns: []figureColumn{deleting, keeping, messages}, rows: []figureRow{
 			catchUp(catchUpPart), catchUpCost(catchUpPart), catchUpCPU, memory(catchUpPart),
 		}},
