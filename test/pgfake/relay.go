@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
-
 )
 
 // Catalog holds the server settings and catalog state visible to the relay. The zero value is a
