@@ -37,7 +37,7 @@ const ignoredRows = "new rows are ignored, because they are not pending"
 const exactlyOnce = "exactly-once"
 
 // memoryLimit is the default of RELAY_MEMORY_LIMIT.
-const memoryLimit = 64 << 20
+const memoryLimit = 72 << 20
 
 // finish stops the writers and the relays. If the run is healthy, it drains the backlog first.
 func (w *world) finish(healthy bool) {

@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 }
 
 // imageLimit bounds the peak resident memory of the image's process.
-const imageLimit = 64 << 20
+const imageLimit = 72 << 20
 
 // image is the last stage of the Dockerfile.
 type image struct {

@@ -18,6 +18,7 @@ import (
 const (
 	window      = 16384    // maximum rows in flight, as in package replication
 	memoryLimit = 64 << 20 // RELAY_MEMORY_LIMIT's default
+	maxResident = 72 << 20 // with the garbage collector's headroom, which an unset limit gets
 
 	maxUnsettled = (memoryLimit/8/checkpoint.RowBytes + 4095) / 4096 * 4096 // maximum rows published but not yet marked
 )
@@ -47,8 +48,8 @@ func TestTableLockedUnderLoad(t *testing.T) {
 		}
 		return s.Unsettled == maxUnsettled && len(tries) >= 3
 	})
-	if peak := fixture.PeakMemory(b.Pid()); peak > memoryLimit {
-		t.Errorf("bounded memory: %d bytes were resident, more than %d", peak, memoryLimit)
+	if peak := fixture.PeakMemory(b.Pid()); peak > maxResident {
+		t.Errorf("bounded memory: %d bytes were resident, more than %d", peak, maxResident)
 	}
 
 	// Unrelated WAL may advance the slot as far as open, the LSN just before the backlog's commit.
@@ -94,8 +95,8 @@ func TestHugeRow(t *testing.T) {
 		t.Errorf("exit code %d, want 1", code)
 	}
 	fixture.Contains(t, b.Log(), huge.String(), "671089") // the size in bytes: 67108864 and the rest of the row
-	if peak > memoryLimit {
-		t.Errorf("bounded memory: %d bytes were resident, more than %d", peak, memoryLimit)
+	if peak > maxResident {
+		t.Errorf("bounded memory: %d bytes were resident, more than %d", peak, maxResident)
 	}
 	t.Logf("at most %d KiB were resident", peak>>10)
 

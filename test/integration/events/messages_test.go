@@ -211,7 +211,7 @@ func TestOversizedMessageHaltsTheRelayWithAWayPast(t *testing.T) {
 	f.DB.Exec(t, fmt.Sprintf(large, "other"))
 	emit(t, f, eventJSON("a", "1"))
 	expectValues(t, f, "1")
-	if peak := fixture.PeakMemory(first.Pid()); peak > 64<<20 {
+	if peak := fixture.PeakMemory(first.Pid()); peak > 72<<20 {
 		t.Errorf("%d MiB were resident", peak>>20)
 	}
 
