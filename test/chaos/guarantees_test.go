@@ -36,7 +36,7 @@ const ignoredRows = "new rows are ignored, because they are not pending"
 // exactlyOnce is a value of -chaos.delivery.
 const exactlyOnce = "exactly-once"
 
-// memoryLimit is the default of RELAY_MEMORY_LIMIT.
+// memoryLimit is the limit of a process without RELAY_MEMORY_LIMIT.
 const memoryLimit = 72 << 20
 
 // finish stops the writers and the relays. If the run is healthy, it drains the backlog first.
