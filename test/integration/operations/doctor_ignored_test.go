@@ -2,7 +2,6 @@ package operations
 
 import (
 	"slices"
-	"strings"
 	"testing"
 
 	"walrelay/test/integration/fixture"
@@ -73,15 +72,8 @@ func TestDoctorFindsTheRowFilterOfPolling(t *testing.T) {
 	publication := f.Config(t).Replication.Publication
 	f.DB.Exec(t, "DROP PUBLICATION IF EXISTS "+publication)
 	f.DB.Exec(t, "CREATE PUBLICATION "+publication+" FOR TABLE outbox WHERE (event_type = '') WITH (publish = 'insert')")
-	isNote := func(f fixture.Finding) bool { return f.Status == "ok" && strings.Contains(f.Text, "has a row filter") }
-	findings := f.Doctor(t)
-	at := slices.IndexFunc(findings, isNote)
-	if at < 0 {
-		t.Fatalf("no note of the filter: %+v", findings)
-	}
-
-	applyFix(t, f, findings[at])
-	if findings := f.Doctor(t); slices.ContainsFunc(findings, isNote) {
+	applyFix(t, f, warning(t, f.Doctor(t), "has a row filter"))
+	if findings := f.Doctor(t); warns(findings, "has a row filter") {
 		t.Errorf("after the fix: %+v", findings)
 	}
 }

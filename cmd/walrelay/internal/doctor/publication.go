@@ -111,7 +111,7 @@ func (d *database) checkPublication(ctx context.Context) {
 	}
 
 	if status.RowFilter != "" {
-		d.noteRowFilter(status)
+		d.warnOfRowFilter(status)
 		problems++
 	}
 
@@ -127,9 +127,9 @@ func (d *database) checkPublication(ctx context.Context) {
 	}
 }
 
-func (d *database) noteRowFilter(status slot.Status) {
+func (d *database) warnOfRowFilter(status slot.Status) {
 	remove := d.slots.Alteration(status, d.server.Version).ShowTables(d.slots.WholeTableSQL("")...)
-	d.note("publication", fmt.Sprintf("%q has a row filter, and excluded rows are never published: %s", d.cfg.Replication.Publication, status.RowFilter),
+	d.warn("publication", fmt.Sprintf("%q has a row filter, and excluded rows are never published: %s", d.cfg.Replication.Publication, status.RowFilter),
 		append([]Step{do("to remove the filter:")}, fixSteps(remove)...)...)
 }
 
@@ -255,5 +255,5 @@ func (d *database) checkPolledRowFilter(ctx context.Context) {
 		d.warn("publication", err.Error())
 		return
 	}
-	d.noteRowFilter(status)
+	d.warnOfRowFilter(status)
 }
