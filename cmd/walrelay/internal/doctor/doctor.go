@@ -43,6 +43,8 @@ type Finding struct {
 	kind   string    // see kindOf
 }
 
+func (f Finding) isNote() bool { return f.Status == OK && f.format == "" }
+
 // Part is the component that a finding concerns.
 type Part string
 
@@ -142,8 +144,8 @@ func (c *checker) ok(check, format string, args ...any) {
 }
 
 // note reports something that is worth knowing, but needs no action. Its status is OK, because scripts know no other.
-func (c *checker) note(check, text string, steps ...Step) {
-	c.found(Finding{Part: c.part, Check: check, Status: OK, Text: "note: " + oneLine(text), Fix: steps})
+func (c *checker) note(check, text string) {
+	c.found(Finding{Part: c.part, Check: check, Status: OK, Text: "note: " + oneLine(text)})
 }
 
 func (c *checker) warn(check, text string, fix ...Step) {

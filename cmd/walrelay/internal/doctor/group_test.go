@@ -3,6 +3,7 @@ package doctor
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"walrelay/config"
@@ -37,5 +38,23 @@ func TestGroupFindings(t *testing.T) {
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestNoteNamesItsTables(t *testing.T) {
+	set := &tableSet{size: 3}
+	var findings []Finding
+	for _, name := range []string{"a.outbox", "b.outbox"} {
+		c := checker{part: PostgreSQL, found: func(f Finding) {
+			f.set = set
+			findings = append(findings, f.forPipeline(name))
+		}}
+		c.note("slot", "is lost")
+	}
+
+	var out strings.Builder
+	(&findingsPrinter{Out: &out, counts: map[Status]int{}}).PrintGrouped(findings)
+	if !strings.Contains(out.String(), "a.outbox, b.outbox") {
+		t.Errorf("the tables are not named:\n%s", &out)
 	}
 }

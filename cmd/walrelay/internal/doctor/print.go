@@ -60,7 +60,7 @@ func (fs *findingsPrinter) PrintGrouped(findings []Finding) {
 		}
 
 		fs.grouped = fs.grouped || len(g.Pipelines) > 1
-		if g.Status != OK && g.Status != Skip {
+		if isProblem := g.Status != OK && g.Status != Skip; isProblem || g.isNote() {
 			fs.print(title, g.Finding)
 			fmt.Fprintf(fs.Out, "      %-5s %s\n", "in", printer.Fold(fs.Out, printer.Escape(tables), stepIndent, stepIndent))
 			continue
