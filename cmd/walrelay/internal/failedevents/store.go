@@ -145,7 +145,8 @@ func (s store) explain(ctx context.Context, err error) error {
 	case postgres.HasCode(err, pgerrcode.UndefinedTable, pgerrcode.InvalidSchemaName):
 		return s.missingInboxError(ctx)
 	case postgres.HasCode(err, pgerrcode.UndefinedFunction):
-		return fmt.Errorf("%w\nupgrade the inbox: walrelay migrate inbox%s | psql \"$DATABASE_URL\"", err, tableFlag(s.inbox))
+		return fmt.Errorf("%w\nupgrade the inbox, with a URL of its owner in OWNER: walrelay migrate inbox%s | psql \"$OWNER\" -v ON_ERROR_STOP=1",
+			err, tableFlag(s.inbox))
 	}
 	return err
 }
