@@ -79,7 +79,7 @@ func TestExitCodes(t *testing.T) {
 		{"migrate up", good, cli.ExitFailure, "in DATABASE_URL"},
 		{"dead-letter", nil, cli.ExitOK, "update outbox_dead_letter set topic = null"},
 		{"dead-letter list", nil, cli.ExitConfig, "DATABASE_URL (or DATABASE_URL_FILE) is not set"},
-		{"dead-letter list --reason odd", good, cli.ExitConfig, `use "poison" (error), "behind" (blocked) or "paused"`},
+		{"dead-letter list --reason odd", good, cli.ExitConfig, "use error, blocked or paused"},
 		{"dead-letter list --since yesterday", good, cli.ExitConfig, "or 2h for two hours ago"},
 		{"dead-letter list", good, cli.ExitFailure, "no connection to PostgreSQL"},
 		{"dead-letter show", good, cli.ExitConfig, "by its event id"},

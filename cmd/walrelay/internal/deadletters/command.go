@@ -37,7 +37,7 @@ with the relay's environment (DATABASE_URL, OUTBOX_*, RELAY_*). The relay's role
 privileges, and no Kafka connection is needed.
 
 Each row has a reason: error (it cannot be published), blocked (by an earlier dead letter) or paused
-(its topic is paused). In --reason and --json, the first two have the values "poison" and "behind".
+(its topic is paused). In --json, the first two are "poison" and "behind", which --reason also accepts.
 Filters can be repeated: values of one flag are ORed, different flags are ANDed.
 
 An error has one of these codes:
@@ -253,7 +253,7 @@ func (f *deadLetterFlags) add(cmd *cobra.Command, limit int, limitUsage string) 
 	flags.StringArrayVar(&f.filter.AggregateTypes, "aggregate-type", nil, "rows with this aggregate `type`, as stored in the table")
 	flags.StringArrayVar(&f.filter.EventTypes, "event-type", nil, "rows with this event `type`, as stored in the table")
 	flags.StringArrayVar(&f.filter.Topics, "topic", nil, "rows routed to this `topic`")
-	flags.StringArrayVar(&f.filter.Reasons, "reason", nil, "rows with this `reason`: \"poison\" (error), \"behind\" (blocked) or \"paused\"")
+	flags.StringArrayVar(&f.filter.Reasons, "reason", nil, "rows with this `reason`: error, blocked or paused")
 	flags.StringArrayVar(&f.filter.Codes, "code", nil, "rows with this `code`, such as too_large, unroutable or topic")
 	flags.Var(&f.since, "since", "earliest dead-letter `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.Var(&f.until, "until", "rows dead-lettered before this `time`")
@@ -276,10 +276,12 @@ func (f *deadLetterFlags) completeFilter() {
 // apply completes the filter and validates the flags.
 func (f *deadLetterFlags) apply() error {
 	f.completeFilter()
-	for _, reason := range f.filter.Reasons {
-		if reason != "poison" && reason != "behind" && reason != "paused" {
-			return cli.Usagef(`--reason: %q is unknown: use "poison" (error), "behind" (blocked) or "paused"`, reason)
+	for i, word := range f.filter.Reasons {
+		reason, known := display.ParseReason(word)
+		if !known {
+			return cli.Usagef("--reason: %q is unknown: use error, blocked or paused", word)
 		}
+		f.filter.Reasons[i] = string(reason)
 	}
 
 	if f.filter.Limit < 0 {

@@ -105,6 +105,23 @@ func TestDryRun(t *testing.T) {
 `)
 }
 
+func TestDryRunSortsByThePrintedReason(t *testing.T) {
+	groups := deadletter.SortGroups(map[deadletter.Group]int{{Reason: "poison"}: 1, {Reason: "behind"}: 1, {Reason: "paused"}: 1})
+	expect(t, printed(t, func(w *strings.Builder) error { return printGroups(w, deadletter.Retry, groups, 0) }), `TO RETRY  REASON   TOPIC
+1         blocked  -
+1         error    -
+1         paused   -
+`)
+}
+
+func TestReasonAcceptsPrintedAndStoredValues(t *testing.T) {
+	f := deadLetterFlags{filter: deadletter.Filter{Reasons: []string{"error", "blocked", "paused", "poison", "behind"}}}
+	if err := f.apply(); err != nil {
+		t.Fatal(err)
+	}
+	expect(t, strings.Join(f.filter.Reasons, " "), "poison behind paused poison behind")
+}
+
 // A bad release can give each event a topic of its own. The preview must still show that blocked rows would be discarded.
 func TestDryRunCountsTheSmallerGroupsByReason(t *testing.T) {
 	groups := []deadletter.Group{{Reason: "poison", Topic: "largest", Rows: 9}}

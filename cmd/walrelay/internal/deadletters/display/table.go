@@ -1,6 +1,7 @@
 package display
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -87,7 +88,7 @@ func (t *Table) writeCells(text *strings.Builder, cells []string) {
 	text.WriteString(cells[len(t.widths)] + "\n")
 }
 
-// Reason returns the word for a reason in text output. The stored value remains in SQL, JSON, flags and metrics.
+// Reason returns the word for a reason in text output. The stored value remains in SQL, JSON and metrics.
 func Reason(reason settle.DeadLetterReason) string {
 	switch reason {
 	case settle.Poison:
@@ -98,8 +99,24 @@ func Reason(reason settle.DeadLetterReason) string {
 	return printer.Escape(string(reason))
 }
 
-// Groups prints what a request would cover. groups has the largest first.
+// ParseReason takes a result of Reason, or a stored value.
+func ParseReason(word string) (reason settle.DeadLetterReason, known bool) {
+	for _, reason := range []settle.DeadLetterReason{settle.Poison, settle.Blocked, settle.Paused} {
+		if word == Reason(reason) || word == string(reason) {
+			return reason, true
+		}
+	}
+	return "", false
+}
+
+func compareReasons(a, b settle.DeadLetterReason) int { return cmp.Compare(Reason(a), Reason(b)) }
+
+// Groups prints what a request would cover, the largest group first. Groups of the same size and reason keep their order.
 func Groups(w io.Writer, request string, groups []deadletter.Group) error {
+	groups = slices.SortedStableFunc(slices.Values(groups), func(a, b deadletter.Group) int {
+		return cmp.Or(cmp.Compare(b.Rows, a.Rows), compareReasons(a.Reason, b.Reason))
+	})
+
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(table, "TO %s\tREASON\tTOPIC\n", strings.ToUpper(request))
 	listed := min(len(groups), MaxResultLines)
@@ -127,7 +144,7 @@ func mergeByReason(groups []deadletter.Group) (merged []deadletter.Group) {
 		topics[g.Reason]++
 	}
 
-	for _, reason := range slices.Sorted(maps.Keys(rows)) {
+	for _, reason := range slices.SortedFunc(maps.Keys(rows), compareReasons) {
 		merged = append(merged, deadletter.Group{Reason: reason, Topic: "(" + printer.Count(topics[reason], "more topic") + ")", Rows: rows[reason]})
 	}
 	return merged
