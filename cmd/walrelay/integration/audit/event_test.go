@@ -178,3 +178,14 @@ func TestAuditOfOneAggregate(t *testing.T) {
 		}
 	}
 }
+
+// PostgreSQL extracts no field from a json value that has \u0000 anywhere.
+func TestEventWithAKeyThatSQLCannotRead(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, "OUTBOX_COLUMN_PARTITION_KEY", "meta.order")
+	f.DB.Exec(t, `ALTER TABLE outbox ADD meta json DEFAULT '{"note": "\u0000", "order": "7"}'`)
+	publish(t, f, insert(1, "'a'", "'{}'"))
+
+	find(t, f, f.DB.Text(t, "SELECT event_id FROM outbox"), audit.OnKafka)
+	listEvents(t, f, "on_kafka")
+}

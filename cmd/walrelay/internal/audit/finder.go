@@ -70,6 +70,7 @@ type rowQuery struct {
 	from, where, order string // from is the table by default
 	limit              int
 	counts             bool // set eventRow.count to the number of all rows that satisfy where
+	withoutText        bool // leave Event.Type and Event.Key empty
 }
 
 // eventIDSQL returns the condition that row t has an event id.
@@ -110,6 +111,9 @@ func (f *finder) readRows(ctx context.Context, q rowQuery) ([]*eventRow, error) 
 	}
 
 	shown := func(mappings ...string) string {
+		if q.withoutText {
+			return "''"
+		}
 		return fmt.Sprintf("coalesce(left(%s, %d), '')", cmp.Or(rd.TextSQL("t.", mappings...), "null"), shownText)
 	}
 	eventID, _, _ := rd.EventKey()
@@ -128,6 +132,10 @@ select %s, t.%s::text, coalesce(t.%s::text, ''), %s, %s, %s, (%s) is true, (%s) 
 		}
 		return e, err
 	})
+	if postgres.HasCode(err, postgres.ClassDataException) && !q.withoutText { // as for \u0000 in json, or text without a UTF-8 equivalent
+		q.withoutText = true
+		return f.readRows(ctx, q)
+	}
 	return found, rd.ReadError(err)
 }
 
