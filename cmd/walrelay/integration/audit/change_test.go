@@ -46,8 +46,9 @@ func TestAuditAfterAChangeOfTopics(t *testing.T) {
 		t.Errorf("the event is reported in topic %s", got.Topic)
 	}
 
-	// A consumer that is still subscribed can create the old topic again.
+	// The old topic can be emptied or deleted, and a consumer that is still subscribed can create it again.
 	for _, change := range []func(){
+		func() { deleteRecords(t, f, f.Service+".old") },
 		func() { deleteTopic(t, f, f.Service+".old") },
 		func() { f.Kafka.CreateTopic(t, f.Service+".old", 3) },
 	} {
@@ -89,6 +90,25 @@ func TestAuditOfEventsInFlightDuringAChange(t *testing.T) {
 	f.DB.Exec(t, "UPDATE outbox SET published_at = now() WHERE id <= 2")
 	f.Walrelay(t, 0, "replay", "--from-id", "2", "--to-id", "2")
 	wantCounts(t, run(t, f, 0, "--strict"), audit.Counts{Rows: 3, Found: 3})
+}
+
+// The row of a dead letter is marked when that is stored, so its mark does not show the settings of its retry.
+func TestRetryBetweenTwoChangesIsNotMissing(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, "ROUTER_TOPIC", "{service}.first")
+	publish(t, f, insert(1, "'a'", "'{}'"))
+	command(t, f, "pause", "--topic", f.Service+".first", "--wait", "0s")
+	publish(t, f, insert(1, "'paused'", "'{}'"))
+
+	f.Setenv("ROUTER_TOPIC", "{service}.second")
+	r := f.Relay(t).Ready(t)
+	command(t, f, "resume", "--topic", f.Service+".first")
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(letter_done_at) FROM outbox_dead_letter")
+	r.Stop(t)
+
+	f.Setenv("ROUTER_TOPIC", "{service}.third")
+	publish(t, f, insert(1, "'a'", "'{}'"))
+	wantCounts(t, run(t, f, 0), audit.Counts{Rows: 3, Found: 3})
 }
 
 func TestAuditWithoutTheTopicColumn(t *testing.T) {
@@ -136,6 +156,12 @@ func TestAuditAfterAChangeOfFormat(t *testing.T) {
 	f.Setenv("ROUTER_FORMAT", "cloudevents-json")
 	publish(t, f, insert(1, "'a'", "'{}'"))
 	wantCounts(t, run(t, f, 0), audit.Counts{Rows: 3, Found: 3})
+
+	// A further header can have the name that another format uses for the event id.
+	f.Setenv("ROUTER_FORMAT", "debezium")
+	f.Setenv("ROUTER_HEADERS", "event_id={id}")
+	publish(t, f, insert(1, "'a'", "'{}'"))
+	wantCounts(t, run(t, f, 0), audit.Counts{Rows: 4, Found: 4})
 }
 
 func TestEarlierRowsNeedNoRouteAfterAChange(t *testing.T) {

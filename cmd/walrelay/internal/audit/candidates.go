@@ -83,11 +83,11 @@ func (p *pass) choose(g *group, own *rowItem, all []rowItem) (*rowItem, error) {
 	return chosen, nil
 }
 
-// showsLoss is false if an earlier topic is gone or unreadable, has records of another publisher, or was not yet in use at
-// a row's timestamp. A consumer may have created it again, and the first stored settings have no start, so they also cover
+// showsLoss is false if an earlier topic is gone or unreadable, has records of another publisher, or does not reach back to
+// a row's timestamp. It may have been emptied or created again, and the first stored settings have no start, so they also cover
 // the rows of an earlier publisher.
 func (p *pass) showsLoss(topic int32, timestamp int64) bool {
 	t := &p.audit.report.Topics[topic]
-	wasInUse := func(part *partition) bool { return part.trimmed || part.oldest <= timestamp }
-	return !t.absent && t.withoutID == 0 && slices.ContainsFunc(p.topics[topic].partitions, wasInUse)
+	reachesBack := func(part *partition) bool { return part.oldest <= timestamp }
+	return !t.absent && t.withoutID == 0 && slices.ContainsFunc(p.topics[topic].partitions, reachesBack)
 }

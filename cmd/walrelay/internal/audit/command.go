@@ -71,8 +71,8 @@ answers for it. It has these limits:
   - It reports an event as missing if its topic was deleted or renamed, if its row was marked without
     being published, or if another producer's tombstone has removed its key and has expired too.
   - If the relay has had other topics or another format, it also looks where the stored settings of a
-    row's time sent it. A row that it does not find there is unverified if that topic is gone or
-    unreadable, if a needed setting is masked or unrecorded, or if the row has no mark.
+    row's time sent it. A row that it does not find there is unverified if that topic is gone, truncated
+    or unreadable, if a needed setting is masked or unrecorded, or if the row has no mark or was retried.
   - A row that was updated after publishing, or whose dead letter alone was corrected, is mismatched.
   - It assumes that your clocks agree within five minutes, and that a row is marked within an hour of
     being published. Otherwise it can wrongly report an event as missing.

@@ -68,6 +68,10 @@ const (
 // sent, so they may have even if they had ended by then.
 func (r *storedRouting) candidacy(row *reader.Row) (candidacy, bool) {
 	from, to := markedBetween(row)
+	if row.Retried { // it was marked when it became a dead letter, and sent at any later time
+		to = time.UnixMicro(reader.NoTime)
+	}
+
 	if r.complete && r.spans.Overlap(from, to) && !r.others.Overlap(from, to) {
 		return certainCandidate, true
 	}

@@ -32,6 +32,7 @@ const NoTime = math.MaxInt64
 type Row struct {
 	Event       *outbox.Event
 	Undecodable bool // Event holds only the columns that could be decoded
+	Retried     bool // Event is read from the dead letter that was published in place of the row
 	ID          []byte
 	At          int64 // the column Reader.Time, in Unix microseconds, or NoTime
 	PublishedAt int64 // published_at, in Unix microseconds, or NoTime
@@ -234,14 +235,16 @@ func (s *scan) decode(values [][]byte) {
 		s.id = strconv.AppendInt(s.id[:0], event.RowID, 10)
 		id = s.id
 	}
-	if len(values) > end && values[end] != nil {
+
+	retried := len(values) > end && values[end] != nil
+	if retried {
 		payloadType := event.PayloadType // a dead letter's payload is read as bytea
 		event, err = s.retried.Decoder.Row(values[end+1:], false)
 		event.PayloadType = payloadType
 	}
 
 	s.row = Row{
-		Event: event, Undecodable: err != nil, ID: id,
+		Event: event, Undecodable: err != nil, Retried: retried, ID: id,
 		At: unixMicros(values[columnAt]), PublishedAt: unixMicros(values[columnPublishedAt]),
 		Published: string(values[columnPublished]) == "t", Excluded: string(values[columnExcluded]) == "t",
 	}
