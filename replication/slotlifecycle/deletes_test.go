@@ -232,12 +232,16 @@ func (r *rig) failSearches(t *testing.T, code string) *atomic.Int32 {
 	return searches
 }
 
-func (r *rig) expectKeptSlot(t *testing.T, walOnly bool) {
+// expectKeptSlot also checks that the relay may poll if its stream fails.
+func (r *rig) expectKeptSlot(t *testing.T) {
 	t.Helper()
 	record, _, err := state.SlotOf(r.deps.Outbox).Read(t.Context(), r.sql)
 	must(t, err)
-	if _, kept := r.server.Slot(slotName); !kept || r.Deletes.WALOnly() != walOnly || (record.DeletedAt != 0) != walOnly {
+	if _, kept := r.server.Slot(slotName); !kept || r.Deletes.WALOnly() || record.DeletedAt != 0 {
 		t.Fatalf("the slot is kept: %v, WALOnly is %v, and the record is %+v", kept, r.Deletes.WALOnly(), record)
+	}
+	if why, err := r.Guard.MustWait(t.Context()); why != "" || err != nil {
+		t.Fatalf("MustWait = %q, %v", why, err)
 	}
 }
 
@@ -245,19 +249,20 @@ func TestDiskGuardGivesUpAFailingSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "")
 		searches := r.failSearches(t, pgerrcode.OutOfMemory)
-		for range 2 {
+		for range searchAttempts + 1 {
 			if err := r.Guard.Abandon(t.Context()); !errors.Is(err, ErrSearchFailed) {
 				t.Fatalf("a failed search returns %v", err)
 			}
-			r.expectKeptSlot(t, false)
-		}
-
-		for range 2 {
-			must(t, r.Guard.Abandon(t.Context()))
-			r.expectKeptSlot(t, true)
+			r.expectKeptSlot(t)
 		}
 		if n := searches.Load(); n != 3 {
 			t.Errorf("the slot was searched %d times, want 3", n)
+		}
+		must(t, r.Guard.CheckIdle(t.Context()))
+
+		must(t, r.Guard.checkLimit(slot.Status{Slot: true, Restart: 1, ConfirmedFlush: 1, Current: 2}))
+		if r.Guard.CheckIdle(t.Context()) == nil {
+			t.Error("the guard is still off after the slot has been within its limit")
 		}
 	})
 }
@@ -271,7 +276,7 @@ func TestBusySlotDoesNotUseUpTheSearches(t *testing.T) {
 				t.Fatalf("a search that has to wait returns %v", err)
 			}
 		}
-		r.expectKeptSlot(t, false)
+		r.expectKeptSlot(t)
 	})
 }
 
@@ -284,7 +289,7 @@ func TestDiskGuardKeepsThePauseAfterCrashes(t *testing.T) {
 
 		_, err := r.Guard.enforce(t.Context())
 		must(t, err)
-		r.expectKeptSlot(t, true)
+		r.expectKeptSlot(t)
 		if err := r.CheckCrashes(t.Context()); err == nil || searches.Load() != 0 {
 			t.Errorf("after %d searches, CheckCrashes returns %v; want no search, and the pause", searches.Load(), err)
 		}

@@ -29,18 +29,16 @@ type guardInputs struct {
 	walOnly   bool // see Deletes.WALOnly
 	standbys  bool // the stream waits for standbys, and the publication allows streaming
 
-	awaitsSkip bool // see slotSearch.awaitsSkip
+	unsearchable bool // see slotSearch.giveUp
 }
 
 // whyNotPoll returns why polling cannot replace an intact slot, or "".
 func (in guardInputs) whyNotPoll() string {
 	switch {
 	case in.walOnly:
-		return "the application deletes rows before they are published, or that could not be ruled out"
+		return "the application deletes rows before they are published"
 	case in.standbys:
 		return "events must wait for the standbys of synchronized_standby_slots"
-	case in.awaitsSkip:
-		return "the slot cannot be searched for deleted rows until the stream has skipped the WAL that PostgreSQL cannot decode"
 	}
 	return ""
 }
@@ -68,7 +66,7 @@ const (
 )
 
 func decideGuard(f guardInputs) guardDecision {
-	expendable := f.whyNotPoll() == ""
+	expendable := f.whyNotPoll() == "" && !f.unsearchable
 	v := guardDecision{
 		drop:     f.exists && f.mayPoll && (f.lost || f.twoPhase && !f.walOnly || f.lagging() && expendable),
 		recreate: f.walOnly && (!f.exists || f.lost),
@@ -118,7 +116,7 @@ func (g *DiskGuard) inputs(status slot.Status) guardInputs {
 
 	return guardInputs{
 		exists: status.Slot, lost: status.Lost(), twoPhase: status.TwoPhase, overLimit: g.slots.OverLimit(status) != "", caughtUp: g.slots.CaughtUp(status),
-		mayPoll: g.mayPoll && g.deletes.showsPublished(), walOnly: g.deletes.WALOnly(), awaitsSkip: g.search.awaitsSkip.Load(),
+		mayPoll: g.mayPoll && g.deletes.showsPublished(), walOnly: g.deletes.WALOnly(), unsearchable: g.search.givenUp.Load(),
 		standbys: status.AwaitsStandbys && status.Publishes() && len(status.MissingColumns) == 0,
 	}
 }
@@ -133,7 +131,7 @@ func (g *DiskGuard) checkLimit(status slot.Status) error {
 	case withinLimit:
 		g.logged.Forget(lagWarning)
 		g.logged.Forget(writerWarning)
-		g.search.awaitsSkip.Store(false)
+		g.search.givenUp.Store(false)
 	case fallBack:
 		return &postgres.ModeError{Cause: postgres.CauseRetainedWAL, Reason: g.slots.OverLimit(status), Remedy: remedy}
 	case warnOfLag:
@@ -151,10 +149,12 @@ func (g *DiskGuard) whyKept(status slot.Status) string {
 	}
 
 	switch in := g.inputs(status); {
-	case in.walOnly, in.awaitsSkip:
+	case in.walOnly:
 		return "the relay keeps the slot, because " + in.whyNotPoll() + "; " + dropAdvice(g.slots)
 	case in.standbys:
 		return "the relay keeps the slot, because " + in.whyNotPoll()
+	case in.unsearchable:
+		return "the relay keeps the slot, because it cannot be searched for events whose rows were deleted; " + dropAdvice(g.slots)
 	}
 	return "RELAY_MODE=auto would drop the slot and poll, which loses events only if the application deletes its rows"
 }

@@ -43,9 +43,14 @@ func (g *DiskGuard) Abandon(ctx context.Context) error {
 			}
 		}
 
-		if drop, err := g.confirmDrop(ctx, sql, info, status); !drop {
+		drop, err := g.confirmDrop(ctx, sql, info, status)
+		if !drop && err == nil && g.search.givenUp.Load() {
+			return ErrSearchFailed
+		}
+		if !drop {
 			return err
 		}
+
 		if err := state.PhaseOf(g.deps.Outbox).Write(ctx, sql.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
 			return err
 		}

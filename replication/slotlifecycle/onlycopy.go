@@ -32,7 +32,8 @@ const (
 	searchAttempts = 3
 )
 
-// ErrSearchFailed means that the disk guard cannot decide yet. It does so after searchAttempts such errors at the latest.
+// ErrSearchFailed means that the disk guard has not dropped the slot, so the relay should go on streaming from it. After searchAttempts
+// such errors at the latest, the guard no longer ends a session.
 var ErrSearchFailed = errors.New("the search of the slot for events whose rows were deleted has failed")
 
 // slotSearch searches the slot for the only copy of an event. A stream notices a deleted row only after it has published the
@@ -46,14 +47,15 @@ type slotSearch struct {
 	lastKnown *LastKnown
 	polled    *Polled
 
-	awaitsSkip atomic.Bool // a search has ended at WAL that the stream can skip, and the slot is still over its limit
+	givenUp atomic.Bool // the slot cannot be searched, and has been over its limit since
 }
 
-// run observes a delete if the slot has the only copy of an event, or if that cannot be ruled out. Decoding can
-// fail or even crash the server, so the attempts are limited, and none is made if the stream has crashed it.
+// run observes a delete if the slot has the only copy of an event. Decoding can fail or even crash the server, so the
+// attempts are limited, and none is made if the stream has crashed it.
 func (s *slotSearch) run(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
 	if s.crashes.count >= crashLimit {
-		return s.keepUnsearched(ctx, sql, info, errors.New("PostgreSQL has crashed repeatedly while it decoded this WAL"))
+		s.giveUp(errors.New("PostgreSQL has crashed repeatedly while it decoded this WAL"))
+		return nil
 	}
 
 	row, err := s.findDeleted(ctx, sql, info, status.Current)
@@ -67,21 +69,22 @@ func (s *slotSearch) run(ctx context.Context, sql *pgx.Conn, info table.Info, st
 	case postgres.HasCode(err, pgerrcode.ObjectInUse, pgerrcode.LockNotAvailable):
 		return fmt.Errorf("search the slot for events whose rows were deleted: %w", err)
 	case postgres.HasCode(err, pgerrcode.UndefinedObject, pgerrcode.CharacterNotInRepertoire, pgerrcode.UntranslatableCharacter):
-		s.awaitsSkip.Store(true) // see Undecodable: a stream skips no WAL once a delete is observed, and would never get further
-		return nil
+		// Every search would end at this WAL, which the stream can skip; see Undecodable.
 	case s.crashes.failedSearches.Add(1) < searchAttempts:
 		return fmt.Errorf("%w: %w", ErrSearchFailed, err)
 	}
-	return s.keepUnsearched(ctx, sql, info, err)
+
+	s.giveUp(err)
+	return nil
 }
 
-// keepUnsearched treats the slot as if it had the only copy of an event. Storing that spares the server the searches of later leaders.
-func (s *slotSearch) keepUnsearched(ctx context.Context, sql *pgx.Conn, info table.Info, cause error) error {
-	s.deletes.Observe(true)
+// giveUp keeps the slot until it is within its limit again. The stream that drains it observes any deletes. Observing one here
+// would forbid polling and skipping, so nothing would be published if the stream fails at the same WAL.
+func (s *slotSearch) giveUp(cause error) {
+	s.givenUp.Store(true)
 	s.crashes.failedSearches.Store(0)
 	s.log.Warn("the slot is kept, because it cannot be searched for events whose rows were deleted: "+
-		"the disk guard and the fallback to polling are off for seven days", "slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
-	return s.deletes.store(ctx, sql, info)
+		"the disk guard is off until the stream has caught up", "slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
 }
 
 // errFound ends the search of the slot.
