@@ -30,6 +30,9 @@ const (
 	// refusedPauseFactor is the pause after a comparison that the server has refused, as a multiple of its duration or of a second.
 	refusedPauseFactor = 5
 
+	// lockMemory is how long after a lock timeout the tombstones of complete types are sought only in their own partitions.
+	lockMemory = 10 * time.Second
+
 	// Backoff for a row that is locked or not visible yet.
 	retryMin = time.Millisecond
 	retryMax = 500 * time.Millisecond
@@ -82,7 +85,8 @@ func (c *typeChecks) stateOf(kind eventType) *typeState {
 // Drafts replaces a streamed row with the table's version, if the application has completed that after the insert.
 type Drafts struct {
 	reader
-	memory *Memory
+	memory   *Memory
+	lockedAt time.Time // of the last lock timeout
 }
 
 // NewDrafts returns a Drafts that reads up to aheadBytes of rows with one query.
@@ -175,7 +179,10 @@ func (c *Comparison) read(r *Row) (retryAfter time.Duration, err error) {
 	}
 
 	read := d.readCommitted
-	if frequent || c.kind.undecided {
+	switch {
+	case c.tombstone && c.kind.checked && !c.required && time.Since(d.lockedAt) < lockMemory:
+		read = d.readInPartition // a lock on another partition must not stop the stream
+	case frequent, c.kind.undecided:
 		read = d.readWithFollowing
 	}
 	c.stored, err = read(r.ID, r.Event.CreatedAt, r.XID)
@@ -187,6 +194,7 @@ func (c *Comparison) read(r *Row) (retryAfter time.Duration, err error) {
 		c.stored.unknown = true
 		return 0, d.lookup.resume()
 	case postgres.IsLockTimeout(err):
+		d.lockedAt = time.Now()
 		cause = "another transaction has locked the table or one of its partitions"
 	case !c.required && postgres.IsAnswer(err):
 		d.memory.logged.Info(d.Deps.Log, "cannot compare events with their rows: publishing the inserted values", "error", err)

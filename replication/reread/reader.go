@@ -84,19 +84,30 @@ func (r *reader) isSameRow(stored storedRow, created time.Time) bool {
 // readCommitted reads the row that transaction xid has inserted. It finds none if several rows have those keys. It first
 // searches the partition for the row's creation time, because a lock on another one blocks a query of the whole table.
 func (r *reader) readCommitted(row checkpoint.Row, created time.Time, xid uint32) (stored storedRow, err error) {
+	stored, err = r.readInPartition(row, created, xid)
+	if err != nil || stored.unknown || stored.event != nil || !r.knowsPartition(created) {
+		return stored, err
+	}
+	return r.readWhere(row, created, xid, "")
+}
+
+// readInPartition is like readCommitted, but does not find a row of a partitioned table whose creation time has changed.
+func (r *reader) readInPartition(row checkpoint.Row, created time.Time, xid uint32) (stored storedRow, err error) {
 	if err := r.prepare(); err != nil {
 		return stored, err
 	}
-
-	if r.partitionedBy != "" && created.Year() > 1 && created.Year() < 9999 {
-		// PostgreSQL prunes by ALL, but does not use it for an index scan. A type without a time zone ignores the offset.
-		at := created.In(cmp.Or(r.Info.Definition.Zone, time.UTC)).Format("2006-01-02 15:04:05.999999-07:00")
-		stored, err = r.readWhere(row, created, xid, fmt.Sprintf(` AND %s = ALL ('{"%s"}')`, postgres.Ident(r.partitionedBy), at))
-		if err != nil || stored.unknown || stored.event != nil {
-			return stored, err
-		}
+	if !r.knowsPartition(created) {
+		return r.readWhere(row, created, xid, "")
 	}
-	return r.readWhere(row, created, xid, "")
+
+	// PostgreSQL prunes by ALL, but does not use it for an index scan. A type without a time zone ignores the offset.
+	at := created.In(cmp.Or(r.Info.Definition.Zone, time.UTC)).Format("2006-01-02 15:04:05.999999-07:00")
+	return r.readWhere(row, created, xid, fmt.Sprintf(` AND %s = ALL ('{"%s"}')`, postgres.Ident(r.partitionedBy), at))
+}
+
+// knowsPartition reports whether the creation time selects a partition. It requires prepare.
+func (r *reader) knowsPartition(created time.Time) bool {
+	return r.partitionedBy != "" && created.Year() > 1 && created.Year() < 9999
 }
 
 // readWhere is readCommitted with an optional SQL conjunct, which starts with AND.

@@ -170,6 +170,14 @@ func TestLockedPartition(t *testing.T) {
 	r.Await(t, "another transaction has locked the table or one of its partitions")
 	run("COMMIT")
 	expect(t, f, "1 2 3 4")
+
+	// The tombstones of a complete type do not wait for that.
+	run("BEGIN; LOCK TABLE outbox_old")
+	f.DB.Exec(t, insertTombstone+insertTombstone+"DELETE FROM outbox WHERE created_at > '2021-01-01' AND payload IS NULL;"+insert(5))
+	if got, want := payloads(t, f, 7), "1 2 3 4 NULL NULL 5"; got != want {
+		t.Errorf("Kafka has %s, want %s", got, want)
+	}
+	run("COMMIT")
 }
 
 func TestFilledInRowsAreReadInBatches(t *testing.T) {
