@@ -155,7 +155,8 @@ func (c *Comparison) Try(r *Row, backlog bool) (retryAfter time.Duration, err er
 		return 0, nil // a savepoint may have filled it in, which is for a sample to find
 	}
 
-	r.compared = true
+	// An edited tombstone is left for the sample, so a matching one must be too, or the sample would find every job.
+	r.compared = c.required || kind.needsComparison(r.Event)
 	d.memory.learn(kind, r, c.stored, result)
 	if result == rowFilledIn || result == rowPossiblyFilledIn {
 		r.Event = c.stored.event

@@ -58,6 +58,19 @@ func TestCompleteTypeIsComparedOnce(t *testing.T) {
 	}
 }
 
+// If only edited tombstones were left for the sample, it would find every job, and take it for a savepoint.
+func TestTombstonesOfACompleteTypeAreSampledAlike(t *testing.T) {
+	d := newDrafts()
+	compare(t, d, streamed(nil), nil)
+
+	sampler, check := NewSampler(d.Table, d.memory)
+	r := streamed(nil)
+	compare(t, d, r, nil)
+	if sampler.Offer(r); check.samples.sampled.Load() == nil {
+		t.Error("a tombstone that matches its row is not sampled")
+	}
+}
+
 func TestFilledInTypeIsAlwaysRead(t *testing.T) {
 	d := newDrafts()
 	for _, inserted := range []string{"{}", "placeholder"} {
