@@ -148,6 +148,9 @@ func (c *Comparison) Try(r *Row, backlog bool) (retryAfter time.Duration, err er
 		known.typeComplete = true
 		known.typeFilledIn = false
 	}
+	if backlog && c.habit == state.InsertsComplete && d.mayRepeatIDs() { // a job or a reused id is likelier than a savepoint
+		known.typeComplete = true
+	}
 
 	result := c.stored.classify(r.Event, r.Fault, known)
 	if result == rowEditedLater && known.typeComplete && !further {

@@ -71,6 +71,18 @@ func TestTombstonesOfACompleteTypeAreSampledAlike(t *testing.T) {
 	}
 }
 
+func TestJobDoesNotChangeTheBacklogOfACompleteTableWithTextIDs(t *testing.T) {
+	d := newDrafts()
+	d.memory.habit.set(state.InsertsComplete)
+	r := streamed(nil)
+	c, _ := d.Begin(r)
+	c.cached = true
+	c.stored = storedRow{event: &outbox.Event{Payload: []byte("redacted")}, pending: true, laterCommand: true}
+	if _, err := c.Try(r, true); err != nil || r.Event.Payload != nil {
+		t.Errorf("the tombstone is published as %q (%v)", r.Event.Payload, err)
+	}
+}
+
 func TestFilledInTypeIsAlwaysRead(t *testing.T) {
 	d := newDrafts()
 	for _, inserted := range []string{"{}", "placeholder"} {
