@@ -3,6 +3,8 @@ package inbox
 import (
 	"context"
 	"encoding/json"
+
+	"github.com/jackc/pgerrcode"
 )
 
 // positionKey identifies a row of inbox_position among those of a consumer and a group.
@@ -50,9 +52,11 @@ func (s storedPositions) find(p *position) (checkpoint, bool) {
 
 // readPositions is positions without updates. After a refusal, the result has only the server that has refused. The end of a
 // restore can fail a waiting statement, and the first refusal could then be attributed to the restored database.
+//
+// A role that lacks a privilege gets no server. It may be unable to identify one, or its pool may span several.
 func (in *Inbox[Tx]) readPositions(ctx context.Context, group string) (storedPositions, error) {
 	stored, err := in.positions(ctx, group)
-	if !isRefusal(err) {
+	if !isRefusal(err) || sqlState(err) == pgerrcode.InsufficientPrivilege {
 		return stored, err
 	}
 

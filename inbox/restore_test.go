@@ -112,18 +112,31 @@ func TestRewindAfterTheCrashOfABackend(t *testing.T) {
 	env.expectLogged(t, rewinding, 1)
 }
 
-func TestRewindWithoutTheStatistics(t *testing.T) {
-	t.Parallel()
+// withoutFunction returns an environment whose consumer may not call a built-in function.
+func withoutFunction(t *testing.T, name string) *rewindEnv {
 	db := harness.Postgres(t).Database(t)
 	env := newRewindEnv(t, db, 1)
 	role := harness.Name(t)
 	db.Exec(t, `CREATE ROLE `+role+`; GRANT ALL ON effects TO `+role+`; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA public TO `+role+`;
-		REVOKE EXECUTE ON FUNCTION pg_stat_get_archiver FROM PUBLIC`)
+		REVOKE EXECUTE ON FUNCTION `+name+` FROM PUBLIC`)
 	t.Cleanup(func() { db.DropRole(t, role) })
 	env.connect(t, db.URL()+"&role="+role)
+	return env
+}
 
+func TestConsumerWorksWithoutIdentifyingTheServer(t *testing.T) {
+	t.Parallel()
+	env := withoutFunction(t, "pg_relation_filepath")
+	env.run(t, inbox.Consumer[pgx.Tx]{})
+	env.consume(t)
+	env.awaitEffects(t, "false")
+}
+
+func TestRewindWithoutTheStatistics(t *testing.T) {
+	t.Parallel()
+	env := withoutFunction(t, "pg_stat_get_archiver")
 	backup, _ := env.lose20(t)
-	db.Exec(t, backup)
+	env.db.Exec(t, backup)
 	env.awaitEffects(t, "false")
 	env.expectLogged(t, "level=", 1)
 }
