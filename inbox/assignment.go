@@ -139,6 +139,9 @@ func (d *dispatcher) compare(client *kgo.Client, positions []*position, db store
 		row, _ := db.find(position)
 		position.gaps.handled = max(position.gaps.handled, row.Offset)
 		position.adopt(v, has, db)
+		if len(p.queue) == 0 {
+			position.passGaps()
+		}
 		d.reportGapsLocked(position)
 		if position.seeking {
 			d.discardLocked(client, p)

@@ -55,6 +55,16 @@ func (f *gapFinder) take() (gaps []gap) {
 	return gaps
 }
 
+// passGaps moves the position of an idle partition past its gaps, so that the next owner does not report them again.
+func (p *position) passGaps() {
+	for _, g := range p.gaps.found {
+		if p.next == g.from {
+			p.next = g.to
+			p.leaderEpoch = noEpoch
+		}
+	}
+}
+
 func (d *dispatcher) reportGapsLocked(p *position) {
 	for _, g := range p.gaps.take() {
 		reason := "Kafka has deleted records that the consumer had yet to read"

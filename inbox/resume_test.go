@@ -3,6 +3,7 @@ package inbox_test
 import (
 	"errors"
 	"regexp"
+	"strconv"
 	"testing"
 	"time"
 
@@ -54,8 +55,12 @@ func TestDeletedRecordsAreReported(t *testing.T) {
 			env.add(t, 20+later)
 			env.deleteRecords(t, 20)
 
-			env.run(t, inbox.Consumer[pgx.Tx]{})
+			stop := env.run(t, inbox.Consumer[pgx.Tx]{})
 			env.output.await(t, "topic="+env.topic+" partition=1 from=10 to=19")
+			env.await(t, `SELECT sum(next_offset) FROM inbox_position`, strconv.Itoa(40+later))
+			stop()
+
+			env.run(t, inbox.Consumer[pgx.Tx]{})
 			env.consume(t)
 			env.awaitEffects(t, "n BETWEEN 20 AND 39")
 			env.expectLogged(t, mayBeMissing, 2)
