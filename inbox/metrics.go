@@ -18,7 +18,6 @@ const (
 const (
 	skippedDeleted = "deleted"
 	skippedByStart = "start_offset"
-	skippedLost    = "lost_transaction"
 )
 
 // Values of the label result of walrelay_inbox_rewinds_total.
@@ -56,7 +55,7 @@ func newMetrics(registry prometheus.Registerer, consumer string) (*metrics, erro
 		failed: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "walrelay_inbox_events_failed_total",
 			Help: "Failed events stored, by reason: poison (an error) or behind (blocked).", ConstLabels: prometheus.Labels{"consumer": consumer}}, []string{"reason"}),
 		skipped: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "walrelay_inbox_records_skipped_total",
-			Help: "Offsets never handled: deleted, start_offset or lost_transaction.", ConstLabels: prometheus.Labels{"consumer": consumer}}, []string{"reason"}),
+			Help: "Offsets never handled: deleted or start_offset.", ConstLabels: prometheus.Labels{"consumer": consumer}}, []string{"reason"}),
 		rewinds: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "walrelay_inbox_rewinds_total",
 			Help:        "Partitions whose database may have lost events: rewound, refused or unchecked.",
 			ConstLabels: prometheus.Labels{"consumer": consumer}}, []string{"result"}),
@@ -83,7 +82,7 @@ func newMetrics(registry prometheus.Registerer, consumer string) (*metrics, erro
 	// A series that appears with its first increment would show no increase.
 	for counter, values := range map[*prometheus.CounterVec][]string{
 		m.failed:  {failedPoison, failedBehind},
-		m.skipped: {skippedDeleted, skippedByStart, skippedLost},
+		m.skipped: {skippedDeleted, skippedByStart},
 		m.rewinds: {rewindDone, rewindRefused, rewindUnchecked},
 	} {
 		for _, value := range values {

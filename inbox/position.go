@@ -40,8 +40,6 @@ type receipt struct {
 	First checkpoint `json:"first"`
 	// Lapsed is set while positions cannot be stored, so that Stored may be arbitrarily old.
 	Lapsed bool `json:"lapsed,omitempty"`
-	// Reread is the offset up to which rewinds read again.
-	Reread int64 `json:"reread,omitempty"`
 }
 
 // ownerID identifies a consumer and its group, whose names could exceed Kafka's limit on metadata. A consumer that
@@ -191,7 +189,6 @@ func (p *position) adopt(v verdict, has checkpoint, db storedPositions) {
 	r := &p.receipt
 	switch {
 	case v == rewind || v == recheck:
-		r.Reread = max(p.next, r.Reread)
 		p.seekTo(has.Offset)
 		r.Stored = min(r.Stored, has.Offset)
 	case v != inSync || r.Database != db.Database || r.Owner != db.owner || r.TopicID != p.topicID || p.next == noOffset:

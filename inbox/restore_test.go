@@ -11,6 +11,7 @@ import (
 
 	"walrelay/inbox"
 	"walrelay/test/harness"
+	"walrelay/test/staterow"
 )
 
 // recreatePositions gives the table a new file, as a restore does.
@@ -64,7 +65,7 @@ func TestNoEventIsHandledDuringARestore(t *testing.T) {
 // crashableServer has asynchronous commits, which loseCommits can lose.
 func crashableServer(t *testing.T) *harness.Server {
 	return harness.Fresh(t, harness.NoSync(), harness.Setting("synchronous_commit", "off"), harness.Setting("autovacuum", "off"),
-		harness.Setting("bgwriter_lru_maxpages", "0"), harness.Setting("wal_buffers", "16MB"), harness.Setting("restore_command", "false"))
+		harness.Setting("bgwriter_lru_maxpages", "0"), harness.Setting("wal_buffers", "16MB"))
 }
 
 // loseCommits crashes a process of the server, which keeps its start time, and loses what is committed during the call of do.
@@ -139,4 +140,29 @@ func TestRewindWithoutTheStatistics(t *testing.T) {
 	env.db.Exec(t, backup)
 	env.awaitEffects(t, "false")
 	env.expectLogged(t, "level=", 1)
+}
+
+// An outbox on another server can have the same source as the consumer's own, and earlier rows with the same serial ids.
+func TestRewindRepeatsTheEventsOfANamesakeOutbox(t *testing.T) {
+	t.Parallel()
+	env := newRewindEnv(t, harness.Postgres(t).Database(t), 1)
+	env.db.Exec(t, `CREATE TABLE outbox AS SELECT generate_series(1, 3)::bigint AS id, now() AS created_at; ALTER TABLE outbox ADD PRIMARY KEY (id);
+		CREATE TABLE walrelay_state AS SELECT 'outbox' AS outbox, `+staterow.Settings+` AS shard, now() AS updated_at,
+			'{"current": {"service": "shop", "variables": {"OUTBOX_COLUMN_EVENT_ID": "-"}}}' AS snapshot`)
+	handle := func(id string) {
+		r := withHeaders(env.topic, "a", "event_id", id, "created_at", "2026-01-01T00:00:00Z", "outbox_source", "shop/"+env.db.Name+"/public.outbox")
+		check(t, env.client.ProduceSync(t.Context(), r).FirstErr())
+		env.await(t, `SELECT max(next_offset) FROM inbox_position`, id)
+	}
+
+	stop := env.run(t, inbox.Consumer[pgx.Tx]{})
+	handle("1")
+	backup := env.backup(t)
+	handle("2")
+	stop()
+
+	env.db.Exec(t, recreatePositions+backup)
+	env.run(t, inbox.Consumer[pgx.Tx]{})
+	handle("3")
+	env.await(t, `SELECT string_agg(split_part(event, ':', 2), ' ' ORDER BY nr) FROM effects`, "1 2 3")
 }

@@ -51,7 +51,6 @@ const everyFunction = `begin;
 	select public.inbox_set_aside('c', '1', 'a', 'k', null, '{}', 'bug'), public.inbox_next('c'), public.inbox_backlog('c');
 	select public.inbox_claim('c', '1', 'a', 'k'), public.inbox_claim('c', '1', 'b', 'k', 's'), public.inbox_claim('c', '1', 'b', 'k', 's');
 	select public.inbox_positions('c', 'g', '[{"topic": "a", "topic_id": "1", "partition": 0, "offset": 1}]') from generate_series(1, 2);
-	select public.inbox_lost_events('shop/public.outbox', '{1}', '{2026-01-01}');
 	commit;
 	select public.inbox_prune_consumer('c', '0 s'), public.inbox_prune('0 s')`
 

@@ -127,7 +127,7 @@ func inboxPlaceholders(t outbox.Table) []string {
 		"Inbox": "", "DeadLetters": "_dead_letter", "Origins": "_origin", "HashIndex": "_dead_letter_key", "OrderIndex": "_dead_letter_order",
 		"Claim": "_claim", "SetAside": "_set_aside", "Next": "_next", "Prune": "_prune", "PruneConsumer": "_prune_consumer",
 		"Together": "_together", "SameOrigin": "_same_origin", "IsClaimed": "_is_claimed", "OriginalID": "_original_id", "FirstOfKey": "_first_of_key",
-		"PositionTable": "_position", "Positions": "_positions", "LostEvents": "_lost_events", "Backlog": "_backlog",
+		"PositionTable": "_position", "Positions": "_positions", "Backlog": "_backlog",
 	} {
 		pairs = append(pairs, objectPlaceholders(placeholder, t, suffix)...)
 	}

@@ -12,7 +12,6 @@ import (
 
 	"walrelay/outbox"
 	"walrelay/test/harness"
-	"walrelay/test/staterow"
 )
 
 const sampleUUID = "01930000-0000-7000-8000-00000000002a"
@@ -386,7 +385,7 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 	db := database(t)
 	owner, _ := withFunctions(t, db, defaults(t))
 	for page, want := range map[string]string{
-		"consumers": "inbox_backlog 1, inbox_claim 4, inbox_lost_events 1, inbox_next 1, inbox_positions 1, inbox_prune_consumer 1, inbox_set_aside 1",
+		"consumers": "inbox_backlog 1, inbox_claim 4, inbox_next 1, inbox_positions 1, inbox_prune_consumer 1, inbox_set_aside 1",
 		"producers": "outbox_append 8, outbox_append_many 3",
 	} {
 		doc, err := os.ReadFile("../docs/events/" + page + ".md")
@@ -405,32 +404,4 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 		expect(t, owner, `select string_agg(proname || ' ' || n, ', ' order by proname) from (select proname, count(*) as n from pg_proc
 			where (prosecdef or proname = 'outbox_append') and has_function_privilege('`+role+`', oid, 'execute') group by 1) f`, want)
 	}
-}
-
-func TestLostEventsNeedProof(t *testing.T) {
-	t.Parallel()
-	db := database(t)
-	conn := db.Connect(t)
-	role := harness.Name(t)
-	exec(t, conn, `create role `+role+`; create table events (nr int primary key, ref text unique, at timestamptz);
-		insert into events values (1, '1', '2026-01-02'), (2, '2', '2026-01-02'), (3, '3', '2026-01-02');
-		create table walrelay_state (outbox text, shard int, snapshot text, updated_at timestamptz)`)
-	t.Cleanup(func() { db.DropRole(t, role) })
-	exec(t, conn, `revoke create on schema public from public`)
-	installInbox(t, conn)
-	exec(t, conn, overloads)
-
-	lost := func(source, eventID, want string) {
-		t.Helper()
-		exec(t, conn, fmt.Sprintf(`delete from walrelay_state; insert into walrelay_state values ('events/1of2', %s, '{"current": {"service": "other", "variables":
-			{"ROUTER_SOURCE": "a/b", "OUTBOX_COLUMN_ID": "nr", "OUTBOX_COLUMN_EVENT_ID": "%s", "OUTBOX_COLUMN_CREATED_AT": "at"}}}')`, staterow.Settings, eventID))
-		// The rows are the same, later, earlier and missing.
-		expect(t, conn, `inbox_lost_events('`+source+`', '{1,2,3,4}', '{2026-01-02,2026-01-01,2026-01-03,2026-01-03}')`, want)
-	}
-	lost("a/b/public.events", "-", "0100")
-	lost("a/b/public.events", "ref", "") // the application may reuse a text id after deleting its row
-	lost("a/c/public.events", "-", "")
-	lost("a/b/public.other", "-", "")
-	exec(t, conn, `alter table events owner to `+role)
-	lost("a/b/public.events", "-", "")
 }

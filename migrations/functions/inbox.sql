@@ -8,7 +8,7 @@
 --
 --   grant execute on function {{.ClaimSQL}}(text, text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text, text),
 --     {{.ClaimSQL}}(text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text),
---     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}}, {{.PositionsSQL}}, {{.LostEventsSQL}}, {{.BacklogSQL}} to <role>;
+--     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}}, {{.PositionsSQL}}, {{.BacklogSQL}} to <role>;
 --
 -- To run "walrelay inbox", it also needs SELECT on {{.DeadLettersSQL}}.
 --
@@ -25,7 +25,6 @@ declare
   origins constant pg_catalog.text := {{.OriginsLiteral}};
   position_table constant pg_catalog.text := {{.PositionTableLiteral}};
   positions constant pg_catalog.text := {{.PositionsLiteral}};
-  lost_events constant pg_catalog.text := {{.LostEventsLiteral}};
   backlog constant pg_catalog.text := {{.BacklogLiteral}};
   claim constant pg_catalog.text := {{.ClaimLiteral}};
   set_aside constant pg_catalog.text := {{.SetAsideLiteral}};
@@ -293,8 +292,7 @@ $body$, {{.ClaimText}} || ' was called outside of a transaction: the event would
   functions := array[same_origin || '(text, text, text, text)', original_id || '(text, text, jsonb)', is_claimed || '(text, text, text, text)',
     claim || '(text, text, text, text)', claim || '(text, uuid, text, text)', claim || '(text, text, text, text, text)',
     claim || '(text, uuid, text, text, text)', set_aside || '(text, text, text, text, bytea, jsonb, text)', next || '(text, bigint)',
-    first_of_key || '(text, text, text)', positions || '(text, text, jsonb)', lost_events || '(text, text[], text[])',
-    backlog || '(text)'];
+    first_of_key || '(text, text, text)', positions || '(text, text, jsonb)', backlog || '(text)'];
   if 'processed_at' = any (columns) then
     functions := functions || array[prune || '(interval, integer)', prune_consumer || '(text, interval, integer)'];
   end if;
@@ -506,50 +504,6 @@ begin
 end
 $body$, position_table));
 
-  -- Returns a 1 for each event whose row this database has lost and a 0 for each other, or '' if it has no outbox of that source.
-  -- Only a later row with its serial id proves that: a missing row may have been deleted, and a text id may be reused.
-  -- Tables of less privileged roles are ignored, because a query could run their code as this function's owner.
-  execute format('create or replace function %s(source text, event_ids text[], created_at text[])
-    returns text language plpgsql %s set row_security = off as %L', lost_events, definer || by_index, $body$
-declare
-  t pg_catalog.record;
-  mapped pg_catalog.record;
-  variables pg_catalog.jsonb;
-  result pg_catalog.text;
-begin
-  select o.oid, o.relname::text, s.oid as state, pg_catalog.concat('/', n.nspname, '.', o.relname) as suffix into t
-  from pg_catalog.pg_class s join pg_catalog.pg_namespace n on n.oid = s.relnamespace join pg_catalog.pg_class o on o.relnamespace = n.oid
-  where s.relname = 'walrelay_state'::name and pg_catalog.concat(n.nspname, '.', o.relname) = pg_catalog.split_part($1, '/', -1)
-    and pg_catalog.pg_has_role(s.relowner, current_user, 'member'::text) and pg_catalog.pg_has_role(o.relowner, current_user, 'member'::text);
-  if not found then
-    return '';
-  end if;
-
-  -- The relay's settings give its header outbox_source and its columns; see docs/development/state.md.
-  execute pg_catalog.format($sql$select settings->'variables'::text from %s s, lateral (select s.snapshot::jsonb->'current'::text) c (settings)
-    where s.shard = 65793 and pg_catalog.regexp_replace(s.outbox, '/[0-9]+of[0-9]+$', '') = $1 and $2 = pg_catalog.concat(coalesce(
-      settings->'variables'::text->>'ROUTER_SOURCE'::text, pg_catalog.concat(settings->>'service'::text, '/', pg_catalog.current_database())), $3)
-    order by s.updated_at desc limit 1$sql$, t.state::regclass) into variables using t.relname, $1, t.suffix;
-
-  select id.attname as id, id.atttypid::regtype::text as type, created.attname as created into mapped
-  from pg_catalog.pg_attribute id join pg_catalog.pg_attribute created on created.attrelid = id.attrelid
-  where variables is not null and id.attrelid = t.oid and id.atttypid::regtype::text in ('bigint', 'integer')
-    and id.attname::text = coalesce(nullif(coalesce(variables->>'OUTBOX_COLUMN_EVENT_ID'::text, 'event_id'), '-'), variables->>'OUTBOX_COLUMN_ID'::text, 'id')
-    and created.attname::text = coalesce(variables->>'OUTBOX_COLUMN_CREATED_AT'::text, 'created_at') and created.atttypid = 'timestamptz'::regtype::oid
-    and exists (select from pg_catalog.pg_index i where i.indrelid = t.oid and i.indkey[0] = id.attnum and i.indisvalid and i.indpred is null);
-  if not found then
-    return '';
-  end if;
-
-  execute pg_catalog.format($sql$select pg_catalog.string_agg(case when r.later and not r.same then '1' else '0' end, '' order by e.n)
-    from unnest($1::%4$s[], $2::timestamptz[]) with ordinality e (id, at, n), lateral (
-      select pg_catalog.bool_or(o.%3$I = e.at) as same, pg_catalog.bool_or(o.%3$I > e.at) as later from %1$s o where o.%2$I operator(pg_catalog.=) e.id) r$sql$,
-    t.oid::regclass, mapped.id, mapped.created, mapped.type)
-  into result using $2, $3;
-  return result;
-end
-$body$);
-
   for f in
     select * from (values (prune, '', 'true'),
       (prune_consumer, 'consumer text, ', case when 'consumer' = any (columns) then 'i.consumer operator(pg_catalog.=) $1' else 'true' end))
@@ -593,7 +547,6 @@ $body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origin
     select * from (values (claim || '(text, text, text, text, text)', claim || '(text, text, text, text)'),
       (claim || '(text, uuid, text, text, text)', claim || '(text, uuid, text, text)'),
       (positions || '(text, text, jsonb)', claim || '(text, text, text, text)'),
-      (lost_events || '(text, text[], text[])', claim || '(text, text, text, text)'),
       (backlog || '(text)', claim || '(text, text, text, text)'),
       (first_of_key || '(text, text, text)', is_claimed || '(text, text, text, text)'),
       (prune_consumer || '(text, interval, integer)', prune || '(interval, integer)')) v (signature, model)

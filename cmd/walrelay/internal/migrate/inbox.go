@@ -27,7 +27,7 @@ The inbox has these functions:
   inbox_backlog(consumer)                               counts the failed events, with the oldest's age
   inbox_prune_consumer(consumer, older_than)            deletes one consumer's old claims
   inbox_prune(older_than)                               deletes the old claims of all consumers
-  inbox_positions(…), inbox_lost_events(…)              let the Go consumer rewind after a restore
+  inbox_positions(…)                                    lets the Go consumer rewind after a restore
 
 An existing table is used unchanged. It needs a unique key on (consumer, event_id) or (event_id).
 If the column that names the consumer has another name, rename it. Never narrow the table's key.
