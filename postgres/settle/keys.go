@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"strconv"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -26,12 +27,24 @@ type Key struct {
 	Operators  searchpath.Operators // zero unless the type's operators are outside pg_catalog
 }
 
-// types returns the SQL types of the two keys.
+// CastType returns the type to which a value of the key is cast. A character type has no length, because the column can be
+// widened at any time, and a truncated value could match another row.
+func (k Key) CastType() string {
+	switch name, _, _ := strings.Cut(k.Type, "("); name {
+	case "character varying":
+		return name
+	case "character": // without a length, this means char(1)
+		return "bpchar"
+	}
+	return k.Type
+}
+
+// types returns the CastType of the two keys.
 func (k Keys) types() (id, secondary string) {
 	if k.ID.Type == "" {
 		return "bigint", "uuid"
 	}
-	return k.ID.Type, k.SecondaryKey.Type
+	return k.ID.CastType(), k.SecondaryKey.CastType()
 }
 
 // IsCompact reports whether the keys are an integer and a uuid, which Row stores without Text.

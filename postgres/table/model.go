@@ -96,7 +96,7 @@ func (o *Outbox) SettleTarget(info Info) settle.Target {
 func (m Model) HasIntegerID() bool { return m.integerID }
 
 // IDArrayType returns the SQL type of an array of row ids.
-func (m Model) IDArrayType() string { return m.Keys.ID.Type + "[]" }
+func (m Model) IDArrayType() string { return m.Keys.ID.CastType() + "[]" }
 
 // IDInSQL returns the condition that column, which holds row ids, is an element of array.
 func (m Model) IDInSQL(column, array string) string { return m.Keys.ID.Operators.In(column, array) }

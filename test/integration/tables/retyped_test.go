@@ -51,6 +51,25 @@ func TestRetypedTimeStillIdentifiesDeadLetters(t *testing.T) {
 	}
 }
 
+// The session began with the shorter type, to which the new id must not be cut.
+func TestRowIsMarkedAfterItsIDIsWidened(t *testing.T) {
+	t.Parallel()
+	for _, typ := range []string{"varchar", "char"} {
+		t.Run(typ, func(t *testing.T) {
+			t.Parallel()
+			const pending = "SELECT count(*) FROM outbox WHERE published_at IS NULL"
+			o := newOutbox(t, "wal", "id "+typ+"(3) PRIMARY KEY DEFAULT 'abc'")
+			o.Binary(t).Ready(t)
+			o.exec(insert("a", 1))
+			o.await("0", pending)
+
+			o.exec("ALTER TABLE outbox ALTER id TYPE "+typ+"(6), ALTER id SET DEFAULT 'abcd'", insert("a", 2))
+			o.await("0", pending)
+			o.expect("1 2")
+		})
+	}
+}
+
 func TestUnfindableDeadLetterIsNotPublished(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ columns, change, createdAt string }{
