@@ -232,15 +232,15 @@ func (r *rig) failSearches(t *testing.T, code string) *atomic.Int32 {
 	return searches
 }
 
-// expectKeptSlot also checks that the relay may poll if its stream fails.
-func (r *rig) expectKeptSlot(t *testing.T) {
+// expectKeptSlot also checks whether polling is forbidden, as it must be once the search is given up.
+func (r *rig) expectKeptSlot(t *testing.T, givenUp bool) {
 	t.Helper()
 	record, _, err := state.SlotOf(r.deps.Outbox).Read(t.Context(), r.sql)
 	must(t, err)
 	if _, kept := r.server.Slot(slotName); !kept || r.Deletes.WALOnly() || record.DeletedAt != 0 {
 		t.Fatalf("the slot is kept: %v, WALOnly is %v, and the record is %+v", kept, r.Deletes.WALOnly(), record)
 	}
-	if why, err := r.Guard.MustWait(t.Context()); why != "" || err != nil {
+	if why, err := r.Guard.MustWait(t.Context()); (why != "") != givenUp || err != nil {
 		t.Fatalf("MustWait = %q, %v", why, err)
 	}
 }
@@ -249,11 +249,16 @@ func TestDiskGuardGivesUpAFailingSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "")
 		searches := r.failSearches(t, pgerrcode.OutOfMemory)
-		for range searchAttempts + 1 {
+		for range 2 {
 			if err := r.Guard.Abandon(t.Context()); !errors.Is(err, ErrSearchFailed) {
 				t.Fatalf("a failed search returns %v", err)
 			}
-			r.expectKeptSlot(t)
+			r.expectKeptSlot(t, false)
+		}
+
+		for range 2 {
+			must(t, r.Guard.Abandon(t.Context()))
+			r.expectKeptSlot(t, true)
 		}
 		if n := searches.Load(); n != 3 {
 			t.Errorf("the slot was searched %d times, want 3", n)
@@ -276,7 +281,7 @@ func TestBusySlotDoesNotUseUpTheSearches(t *testing.T) {
 				t.Fatalf("a search that has to wait returns %v", err)
 			}
 		}
-		r.expectKeptSlot(t)
+		r.expectKeptSlot(t, false)
 	})
 }
 
@@ -289,7 +294,7 @@ func TestDiskGuardKeepsThePauseAfterCrashes(t *testing.T) {
 
 		_, err := r.Guard.enforce(t.Context())
 		must(t, err)
-		r.expectKeptSlot(t)
+		r.expectKeptSlot(t, true)
 		if err := r.CheckCrashes(t.Context()); err == nil || searches.Load() != 0 {
 			t.Errorf("after %d searches, CheckCrashes returns %v; want no search, and the pause", searches.Load(), err)
 		}

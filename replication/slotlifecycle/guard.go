@@ -39,6 +39,8 @@ func (in guardInputs) whyNotPoll() string {
 		return "the application deletes rows before they are published"
 	case in.standbys:
 		return "events must wait for the standbys of synchronized_standby_slots"
+	case in.unsearchable:
+		return "the slot cannot be searched for events whose rows were deleted"
 	}
 	return ""
 }
@@ -66,7 +68,7 @@ const (
 )
 
 func decideGuard(f guardInputs) guardDecision {
-	expendable := f.whyNotPoll() == "" && !f.unsearchable
+	expendable := f.whyNotPoll() == ""
 	v := guardDecision{
 		drop:     f.exists && f.mayPoll && (f.lost || f.twoPhase && !f.walOnly || f.lagging() && expendable),
 		recreate: f.walOnly && (!f.exists || f.lost),
@@ -149,12 +151,10 @@ func (g *DiskGuard) whyKept(status slot.Status) string {
 	}
 
 	switch in := g.inputs(status); {
-	case in.walOnly:
+	case in.walOnly, in.unsearchable:
 		return "the relay keeps the slot, because " + in.whyNotPoll() + "; " + dropAdvice(g.slots)
 	case in.standbys:
 		return "the relay keeps the slot, because " + in.whyNotPoll()
-	case in.unsearchable:
-		return "the relay keeps the slot, because it cannot be searched for events whose rows were deleted; " + dropAdvice(g.slots)
 	}
 	return "RELAY_MODE=auto would drop the slot and poll, which loses events only if the application deletes its rows"
 }

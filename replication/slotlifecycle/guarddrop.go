@@ -43,14 +43,9 @@ func (g *DiskGuard) Abandon(ctx context.Context) error {
 			}
 		}
 
-		drop, err := g.confirmDrop(ctx, sql, info, status)
-		if !drop && err == nil && g.search.givenUp.Load() {
-			return ErrSearchFailed
-		}
-		if !drop {
+		if drop, err := g.confirmDrop(ctx, sql, info, status); !drop {
 			return err
 		}
-
 		if err := state.PhaseOf(g.deps.Outbox).Write(ctx, sql.PgConn(), info, state.State{Phase: state.Polling}); err != nil {
 			return err
 		}

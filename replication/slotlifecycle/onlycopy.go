@@ -32,8 +32,7 @@ const (
 	searchAttempts = 3
 )
 
-// ErrSearchFailed means that the disk guard has not dropped the slot, so the relay should go on streaming from it. After searchAttempts
-// such errors at the latest, the guard no longer ends a session.
+// ErrSearchFailed means that the disk guard cannot decide yet. It does so after searchAttempts such errors at the latest.
 var ErrSearchFailed = errors.New("the search of the slot for events whose rows were deleted has failed")
 
 // slotSearch searches the slot for the only copy of an event. A stream notices a deleted row only after it has published the
@@ -78,13 +77,13 @@ func (s *slotSearch) run(ctx context.Context, sql *pgx.Conn, info table.Info, st
 	return nil
 }
 
-// giveUp keeps the slot until it is within its limit again. The stream that drains it observes any deletes. Observing one here
-// would forbid polling and skipping, so nothing would be published if the stream fails at the same WAL.
+// giveUp keeps the slot until it is within its limit again. The stream that drains it observes any deletes. It also forbids polling,
+// after which the search of the next leader could not tell a deleted row from a published one.
 func (s *slotSearch) giveUp(cause error) {
 	s.givenUp.Store(true)
 	s.crashes.failedSearches.Store(0)
 	s.log.Warn("the slot is kept, because it cannot be searched for events whose rows were deleted: "+
-		"the disk guard is off until the stream has caught up", "slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
+		"the disk guard and the fallback to polling are off until the stream has caught up", "slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
 }
 
 // errFound ends the search of the slot.
