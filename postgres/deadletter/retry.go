@@ -160,7 +160,8 @@ func (st Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schem
 
 	// The secondary key is NULL if the dead letter is older than that column's NOT NULL constraint.
 	secondary := schema.Keys.SecondaryKey
-	sameEvent := fmt.Sprintf("coalesce(%s, concat(l.%s) = r.event_id)", secondary.Operators.Equal("l."+event, "nullif(r.event_id, '')::"+secondary.CastType()), event)
+	sameEvent := fmt.Sprintf("coalesce(%s, concat(l.%s) = r.event_id)",
+		secondary.Operators.Equal("l."+event, "nullif(r.event_id, '')::"+secondary.CastType()), event)
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:refused */ UPDATE %s l `+
 		`SET letter_reason = r.reason, letter_topic = nullif(r.topic, ''), letter_code = nullif(r.code, ''), letter_error = nullif(r.error, ''),
 		letter_request = nullif(letter_request, 'retry'), letter_attempts = letter_attempts + 1, letter_tried_at = now()

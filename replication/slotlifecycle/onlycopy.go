@@ -83,7 +83,8 @@ func (s *slotSearch) giveUp(cause error) {
 	s.givenUp.Store(true)
 	s.crashes.failedSearches.Store(0)
 	s.log.Warn("the slot is kept, because it cannot be searched for events whose rows were deleted: "+
-		"the disk guard and the fallback to polling are off until the stream has caught up", "slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
+		"the disk guard and the fallback to polling are off until the stream has caught up",
+		"slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
 }
 
 // errFound ends the search of the slot.
