@@ -85,6 +85,7 @@ func TestSQLAlchemy(t *testing.T) {
 		p.DB.Exec(t, "CREATE TABLE payments (id varchar PRIMARY KEY, payload varchar NOT NULL); ALTER TABLE payments OWNER TO "+p.owner)
 		output := p.run(t, p.owner, `export DATABASE_URL=$ADMIN OUTBOX_TABLE=payments REPLICATION_PUBLICATION=payments ROUTER_TOPIC=payments
 			export OUTBOX_COLUMN_EVENT_ID=- OUTBOX_COLUMN_AGGREGATE_TYPE=- OUTBOX_COLUMN_AGGREGATE_ID=- OUTBOX_COLUMN_EVENT_TYPE=-
+			export ROUTER_FORMAT=debezium # only this format gets the column created_at
 			walrelay migrate mark; walrelay migrate up`)
 		fixture.Contains(t, output, "published_at, created_at, walrelay_order", "frameworks.md#other-migration-tools")
 		p.expect(t, "0", "SELECT count(*) FROM payments_dead_letter")
