@@ -121,7 +121,7 @@ func (pl *Planner) describePending(ctx context.Context, hasDeadLetters bool) (st
 		return "RELAY_AFTER_PUBLISH=keep does not mark rows, so unpublished rows cannot be identified: " +
 			"they are LOST to the stream and are not published automatically.", nil
 	case shows == state.ShowsSome:
-		return "The application deletes rows before they are published. " +
+		return "The application deletes rows before they are published, or the relay could not rule that out. " +
 			"The slot has the only copy of those that are unpublished: they are LOST permanently.", nil
 	case !known:
 		return fmt.Sprintf("The pending rows of %s could not be counted. They would no longer be streamed.", pl.Outbox.Table), nil

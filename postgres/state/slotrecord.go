@@ -26,7 +26,7 @@ type SlotRecord struct {
 	// 0 if there is no record for this cluster.
 	Limit pglogrepl.LSN
 
-	// DeletedAt is when the application last deleted an unpublished row, in Unix seconds, or 0.
+	// DeletedAt is when the application last deleted an unpublished row, or the disk guard could not rule that out. It is in Unix seconds, or 0.
 	DeletedAt int64
 
 	// Verified is the slot's confirmed LSN when the catalog last matched Publication.

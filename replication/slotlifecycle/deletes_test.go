@@ -232,16 +232,12 @@ func (r *rig) failSearches(t *testing.T, code string) *atomic.Int32 {
 	return searches
 }
 
-// expectKeptSlot also checks whether polling is forbidden, as it must be once the search is given up.
-func (r *rig) expectKeptSlot(t *testing.T, givenUp bool) {
+func (r *rig) expectKeptSlot(t *testing.T, walOnly bool) {
 	t.Helper()
 	record, _, err := state.SlotOf(r.deps.Outbox).Read(t.Context(), r.sql)
 	must(t, err)
-	if _, kept := r.server.Slot(slotName); !kept || r.Deletes.WALOnly() || record.DeletedAt != 0 {
+	if _, kept := r.server.Slot(slotName); !kept || r.Deletes.WALOnly() != walOnly || (record.DeletedAt != 0) != walOnly {
 		t.Fatalf("the slot is kept: %v, WALOnly is %v, and the record is %+v", kept, r.Deletes.WALOnly(), record)
-	}
-	if why, err := r.Guard.MustWait(t.Context()); (why != "") != givenUp || err != nil {
-		t.Fatalf("MustWait = %q, %v", why, err)
 	}
 }
 
@@ -262,12 +258,6 @@ func TestDiskGuardGivesUpAFailingSearch(t *testing.T) {
 		}
 		if n := searches.Load(); n != 3 {
 			t.Errorf("the slot was searched %d times, want 3", n)
-		}
-		must(t, r.Guard.CheckIdle(t.Context()))
-
-		must(t, r.Guard.checkLimit(slot.Status{Slot: true, Restart: 1, ConfirmedFlush: 1, Current: 2}))
-		if r.Guard.CheckIdle(t.Context()) == nil {
-			t.Error("the guard is still off after the slot has been within its limit")
 		}
 	})
 }

@@ -29,18 +29,18 @@ type guardInputs struct {
 	walOnly   bool // see Deletes.WALOnly
 	standbys  bool // the stream waits for standbys, and the publication allows streaming
 
-	unsearchable bool // see slotSearch.giveUp
+	awaitsSkip bool // see slotSearch.awaitsSkip
 }
 
 // whyNotPoll returns why polling cannot replace an intact slot, or "".
 func (in guardInputs) whyNotPoll() string {
 	switch {
 	case in.walOnly:
-		return "the application deletes rows before they are published"
+		return "the application deletes rows before they are published, or that could not be ruled out"
 	case in.standbys:
 		return "events must wait for the standbys of synchronized_standby_slots"
-	case in.unsearchable:
-		return "the slot cannot be searched for events whose rows were deleted"
+	case in.awaitsSkip:
+		return "the slot cannot be searched for deleted rows until the stream has skipped the WAL that PostgreSQL cannot decode"
 	}
 	return ""
 }
@@ -118,7 +118,7 @@ func (g *DiskGuard) inputs(status slot.Status) guardInputs {
 
 	return guardInputs{
 		exists: status.Slot, lost: status.Lost(), twoPhase: status.TwoPhase, overLimit: g.slots.OverLimit(status) != "", caughtUp: g.slots.CaughtUp(status),
-		mayPoll: g.mayPoll && g.deletes.showsPublished(), walOnly: g.deletes.WALOnly(), unsearchable: g.search.givenUp.Load(),
+		mayPoll: g.mayPoll && g.deletes.showsPublished(), walOnly: g.deletes.WALOnly(), awaitsSkip: g.search.awaitsSkip.Load(),
 		standbys: status.AwaitsStandbys && status.Publishes() && len(status.MissingColumns) == 0,
 	}
 }
@@ -133,7 +133,7 @@ func (g *DiskGuard) checkLimit(status slot.Status) error {
 	case withinLimit:
 		g.logged.Forget(lagWarning)
 		g.logged.Forget(writerWarning)
-		g.search.givenUp.Store(false)
+		g.search.awaitsSkip.Store(false)
 	case fallBack:
 		return &postgres.ModeError{Cause: postgres.CauseRetainedWAL, Reason: g.slots.OverLimit(status), Remedy: remedy}
 	case warnOfLag:
@@ -151,7 +151,7 @@ func (g *DiskGuard) whyKept(status slot.Status) string {
 	}
 
 	switch in := g.inputs(status); {
-	case in.walOnly, in.unsearchable:
+	case in.walOnly, in.awaitsSkip:
 		return "the relay keeps the slot, because " + in.whyNotPoll() + "; " + dropAdvice(g.slots)
 	case in.standbys:
 		return "the relay keeps the slot, because " + in.whyNotPoll()

@@ -46,15 +46,14 @@ type slotSearch struct {
 	lastKnown *LastKnown
 	polled    *Polled
 
-	givenUp atomic.Bool // the slot cannot be searched, and has been over its limit since
+	awaitsSkip atomic.Bool // a search has ended at WAL that the stream can skip, and the slot is still over its limit
 }
 
-// run observes a delete if the slot has the only copy of an event. Decoding can fail or even crash the server, so the
-// attempts are limited, and none is made if the stream has crashed it.
+// run observes a delete if the slot has the only copy of an event, or if that cannot be ruled out. Decoding can
+// fail or even crash the server, so the attempts are limited, and none is made if the stream has crashed it.
 func (s *slotSearch) run(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) error {
 	if s.crashes.count >= crashLimit {
-		s.giveUp(errors.New("PostgreSQL has crashed repeatedly while it decoded this WAL"))
-		return nil
+		return s.keepUnsearched(ctx, sql, info, errors.New("PostgreSQL has crashed repeatedly while it decoded this WAL"))
 	}
 
 	row, err := s.findDeleted(ctx, sql, info, status.Current)
@@ -68,23 +67,21 @@ func (s *slotSearch) run(ctx context.Context, sql *pgx.Conn, info table.Info, st
 	case postgres.HasCode(err, pgerrcode.ObjectInUse, pgerrcode.LockNotAvailable):
 		return fmt.Errorf("search the slot for events whose rows were deleted: %w", err)
 	case postgres.HasCode(err, pgerrcode.UndefinedObject, pgerrcode.CharacterNotInRepertoire, pgerrcode.UntranslatableCharacter):
-		// Every search would end at this WAL, which the stream can skip; see Undecodable.
+		s.awaitsSkip.Store(true) // see Undecodable: a stream skips no WAL once a delete is observed, and would never get further
+		return nil
 	case s.crashes.failedSearches.Add(1) < searchAttempts:
 		return fmt.Errorf("%w: %w", ErrSearchFailed, err)
 	}
-
-	s.giveUp(err)
-	return nil
+	return s.keepUnsearched(ctx, sql, info, err)
 }
 
-// giveUp keeps the slot until it is within its limit again. The stream that drains it observes any deletes. It also forbids polling,
-// after which the search of the next leader could not tell a deleted row from a published one.
-func (s *slotSearch) giveUp(cause error) {
-	s.givenUp.Store(true)
+// keepUnsearched treats the slot as if it had the only copy of an event. Storing that spares the server the searches of later leaders.
+func (s *slotSearch) keepUnsearched(ctx context.Context, sql *pgx.Conn, info table.Info, cause error) error {
+	s.deletes.Observe(true)
 	s.crashes.failedSearches.Store(0)
 	s.log.Warn("the slot is kept, because it cannot be searched for events whose rows were deleted: "+
-		"the disk guard and the fallback to polling are off until the stream has caught up",
-		"slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
+		"the disk guard and the fallback to polling are off for seven days", "slot", s.outbox.Names.Slot(), "error", cause, "remedy", dropAdvice(s.slots))
+	return s.deletes.store(ctx, sql, info)
 }
 
 // errFound ends the search of the slot.

@@ -141,6 +141,7 @@ func TestSlotThatCannotBeSearchedDrainsOnceKafkaReturns(t *testing.T) {
 	r := f.Relay(t, f.KafkaThrough(kafka))
 	r.Await(t, "the slot is kept, because it cannot be searched")
 	fixture.Contains(t, r.Log(), "permission denied", "walrelay slot drop")
+	fixture.Contains(t, findings(t, f, "disk guard"), "could not search the slot")
 
 	kafka.Resume()
 	expect(t, f, "1 2 3")
@@ -164,6 +165,9 @@ func TestSlotOverItsLimitSkipsWALOlderThanThePublication(t *testing.T) {
 	r.Await(t, "PostgreSQL cannot decode the WAL before")
 	f.DB.Exec(t, insert(2))
 	expect(t, f, "1 2")
+	if strings.Contains(r.Log(), "for seven days") {
+		t.Errorf("the disk guard is off:\n%s", r.Log())
+	}
 }
 
 // The role is in effect by SET ROLE, and only the login role may use slots.
