@@ -76,6 +76,31 @@ func TestForgottenProducerCommitsAllOrNothing(t *testing.T) {
 	}
 }
 
+// When the commit begins, kgo still lacks the topic's metadata. It must not linger once that has arrived.
+func TestCommitDoesNotWaitForLinger(t *testing.T) {
+	const linger = time.Second
+	synctest.Test(t, func(t *testing.T) {
+		k, dialer := startVirtualFake(t, kfake.SeedTopics(1, "events"))
+		r := start(t, k, func(c *Config) { c.Transactional, c.Linger = true, linger }, dialer)
+		r.resume(t, "shard")
+		k.fake.ControlKey(kmsg.Metadata.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+			k.fake.SleepControl(func() { time.Sleep(time.Millisecond) })
+			return nil, nil, false
+		})
+
+		began := time.Now()
+		to := &saver{acks: newAcks()}
+		r.produceFor(t, to, 1, "events")
+		r.SendNow()
+		if failed := to.wait(t, 1); len(failed) > 0 {
+			t.Fatal(failed)
+		}
+		if took := time.Since(began); took >= linger {
+			t.Errorf("the transaction took %v", took)
+		}
+	})
+}
+
 // A commit that Kafka never confirms fails in time. The next session learns from the checkpoint whether it took effect.
 func TestUnconfirmedCommitTimesOut(t *testing.T) {
 	for fault, want := range map[string]uint32{"refused": 0, "unanswered": 0, "applied": 1} {

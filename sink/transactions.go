@@ -419,7 +419,12 @@ func (txs *transactions) commitCheckpoint(ctx context.Context) error {
 
 // await waits until all records are acknowledged or one has failed.
 func (txs *transactions) await(ctx context.Context, client *kgo.Client) error {
-	_ = client.Flush(txs.p.canceled) // with a canceled context, it sends batches but does not wait
+	// The flush must last, because kgo lingers for a batch that it could not send at first, for example
+	// while it was still handling the previous transaction's response.
+	flushing, done := context.WithCancel(ctx)
+	defer done()
+	go func() { _ = client.Flush(flushing) }() // the promises have the results
+
 	for txs.inFlight.Load() > 0 {
 		select {
 		case <-txs.drained:
