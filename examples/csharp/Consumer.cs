@@ -62,11 +62,12 @@ NpgsqlCommand Command(string sql, params object?[] values)
     return command;
 }
 
+// Other types are skipped. Without a type header, the topic implies the type.
+static bool Wanted(Event e) => (e.Headers.GetValueOrDefault("event_type") ?? e.Headers.GetValueOrDefault("ce_type")) is null or "OrderCreated";
+
 async Task Invoice(Event e)
 {
-    var type = e.Headers.GetValueOrDefault("event_type") ?? e.Headers.GetValueOrDefault("ce_type");
-    if (type is not (null or "OrderCreated")) return; // skip other types; without a type header, the topic implies the type
-    if (e.Payload is null) return; // a tombstone needs no invoice
+    if (!Wanted(e) || e.Payload is null) return; // a tombstone needs no invoice
     var order = JsonDocument.Parse(e.Payload).RootElement;
     await Command("insert into invoices values ($1::text, $2::numeric)",
         order.TryGetProperty("id", out var id) ? id.ToString() : e.Key, order.GetProperty("total").ToString()).ExecuteNonQueryAsync();
@@ -111,7 +112,8 @@ Task Receive(ConsumeResult<byte[], byte[]> record)
     foreach (var header in record.Message.Headers) headers.TryAdd(header.Key, Text(header.GetValueBytes())); // the first value wins
     var id = new[] { "event_id", "ce_id", "id" }.Select(name => headers.GetValueOrDefault(name)).FirstOrDefault(value => !string.IsNullOrEmpty(value));
     var e = new Event(id ?? $"{record.Topic}/{record.Partition.Value}/{record.Offset.Value}", record.Topic, Text(record.Message.Key), record.Message.Value, headers);
-    return id is null ? SetAside(e, "the record has no event id") : Process(e, Tries);
+    if (id is not null) return Process(e, Tries);
+    return Wanted(e) ? SetAside(e, "the record has no event id") : Task.CompletedTask;
 }
 
 // Retries the next failed event after a row. Returns its row, or 0 at the end.

@@ -39,10 +39,14 @@ class Consumer {
         return raw == null ? null : new String(raw, StandardCharsets.UTF_8).replace('\0', '\ufffd');
     }
 
-    static void invoice(Connection db, Event event) throws Exception {
+    /** Other types are skipped. Without a type header, the topic implies the type. */
+    static boolean wanted(Event event) {
         var type = event.headers().getOrDefault("event_type", event.headers().get("ce_type"));
-        if (type != null && !type.equals("OrderCreated")) return; // skip other types; without a type header, the topic implies the type
-        if (event.payload() == null) return; // a tombstone needs no invoice
+        return type == null || type.equals("OrderCreated");
+    }
+
+    static void invoice(Connection db, Event event) throws Exception {
+        if (!wanted(event) || event.payload() == null) return; // a tombstone needs no invoice
         var order = JSON.readTree(event.payload());
         call(db, "insert into invoices values (?, ?::numeric)", order.path("id").asText(event.key()), order.required("total").asText());
     }
@@ -80,7 +84,7 @@ class Consumer {
         var id = Stream.of("event_id", "ce_id", "id").map(headers::get).filter(v -> v != null && !v.isEmpty()).findFirst();
         var event = new Event(id.orElse(record.topic() + "/" + record.partition() + "/" + record.offset()), record.topic(), text(record.key()), record.value(), headers);
         if (id.isPresent()) process(db, event, TRIES);
-        else setAside(db, event, "the record has no event id");
+        else if (wanted(event)) setAside(db, event, "the record has no event id");
     }
 
     /** Retries the next failed event after a row. Returns its row, or 0 at the end. */

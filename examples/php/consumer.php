@@ -24,12 +24,15 @@ function text(?string $raw): ?string
     return $raw === null ? null : str_replace("\0", "\u{fffd}", json_decode(json_encode($raw, JSON_INVALID_UTF8_SUBSTITUTE)));
 }
 
+// Other types are skipped. Without a type header, the topic implies the type.
+function wanted(Event $event): bool
+{
+    return ($event->headers['event_type'] ?? $event->headers['ce_type'] ?? 'OrderCreated') === 'OrderCreated';
+}
+
 function invoice(PDO $db, Event $event): void
 {
-    if (($event->headers['event_type'] ?? $event->headers['ce_type'] ?? 'OrderCreated') !== 'OrderCreated') {
-        return; // skip other types; without a type header, the topic implies the type
-    }
-    if ($event->payload !== null) { // a tombstone needs no invoice
+    if (wanted($event) && $event->payload !== null) { // a tombstone needs no invoice
         $order = json_decode($event->payload, true, flags: JSON_THROW_ON_ERROR);
         query($db, 'insert into invoices values (?, ?)', $order['id'] ?? $event->key, $order['total']);
     }
@@ -75,7 +78,7 @@ function receive(PDO $db, RdKafka\Message $record): void
     $event = new Event($headers['event_id'] ?? $headers['ce_id'] ?? $headers['id'] ?? '', $record->topic_name, text($record->key), $record->payload, $headers);
     if ($event->id !== '') {
         process($db, $event, TRIES);
-    } else {
+    } elseif (wanted($event)) {
         $event->id = "$record->topic_name/$record->partition/$record->offset";
         setAside($db, $event, 'the record has no event id');
     }

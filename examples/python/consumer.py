@@ -21,10 +21,13 @@ def text(raw):
     return None if raw is None else raw.decode(errors="replace").replace("\0", "\ufffd")
 
 
+def wanted(headers):
+    """Other types are skipped. Without a type header, the topic implies the type."""
+    return (headers.get("event_type") or headers.get("ce_type")) in ("OrderCreated", None)
+
+
 def invoice(db, key, payload, headers):
-    if (headers.get("event_type") or headers.get("ce_type")) not in ("OrderCreated", None):
-        return  # skip other types; without a type header, the topic implies the type
-    if payload is not None:  # a tombstone needs no invoice
+    if wanted(headers) and payload is not None:  # a tombstone needs no invoice
         order = json.loads(payload)
         db.execute("insert into invoices values (%s, %s)", (order.get("id", key), order["total"]))
 
@@ -57,7 +60,7 @@ def receive(db, record):
     event = (record.topic(), text(record.key()), record.value(), headers)
     if event_id:
         process(db, event_id, *event, TRIES)
-    else:
+    elif wanted(headers):
         set_aside(db, f"{record.topic()}/{record.partition()}/{record.offset()}", *event, "the record has no event id")
 
 

@@ -19,10 +19,14 @@ def text(raw)
   raw && raw.dup.force_encoding("UTF-8").scrub.tr("\0", "\ufffd")
 end
 
-def invoice(db, event)
+# Other types are skipped. Without a type header, the topic implies the type.
+def wanted?(event)
   type = event.headers["event_type"] || event.headers["ce_type"]
-  return if type && type != "OrderCreated" # skip other types; without a type header, the topic implies the type
-  return if event.payload.nil? # a tombstone needs no invoice
+  type.nil? || type == "OrderCreated"
+end
+
+def invoice(db, event)
+  return if !wanted?(event) || event.payload.nil? # a tombstone needs no invoice
 
   order = JSON.parse(event.payload)
   db.exec_params("insert into invoices values ($1, $2)", [order.fetch("id", event.key), order.fetch("total")])
@@ -55,7 +59,11 @@ def receive(db, record)
   headers = record.headers.to_h { |name, value| [text(name.to_s), text(Array(value).first)] }
   id = headers.values_at("event_id", "ce_id", "id").find { |value| value && !value.empty? }
   event = Event.new(id || "#{record.topic}/#{record.partition}/#{record.offset}", record.topic, text(record.key), record.payload, headers)
-  id ? process(db, event, TRIES) : set_aside(db, event, "the record has no event id")
+  if id
+    process(db, event, TRIES)
+  elsif wanted?(event)
+    set_aside(db, event, "the record has no event id")
+  end
 end
 
 # Retries the next failed event after a row. Returns its row, or 0 at the end.

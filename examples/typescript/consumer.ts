@@ -26,10 +26,14 @@ function inTurn<T>(task: () => Promise<T>): Promise<T> {
 // Keys and headers may be null or binary. PostgreSQL text must be UTF-8 without NUL.
 const text = (raw?: Buffer | string | null) => raw?.toString().replaceAll("\0", "\ufffd") ?? null;
 
-async function invoice({ key, payload, headers }: Event) {
+// Other types are skipped. Without a type header, the topic implies the type.
+function wanted(headers: Event["headers"]) {
   const type = headers.event_type || headers.ce_type;
-  if (type && type !== "OrderCreated") return; // skip other types; without a type header, the topic implies the type
-  if (payload === null) return; // a tombstone needs no invoice
+  return !type || type === "OrderCreated";
+}
+
+async function invoice({ key, payload, headers }: Event) {
+  if (!wanted(headers) || payload === null) return; // a tombstone needs no invoice
   const order = JSON.parse(payload.toString());
   await db.query("insert into invoices values ($1, $2)", [order.id ?? key, order.total]);
 }
@@ -62,7 +66,8 @@ function receive({ topic, partition, message }: EachMessagePayload) {
   const headers = Object.fromEntries(Object.entries(message.headers ?? {}).map(([header, value]) => [header, text([value].flat()[0])]));
   const id = headers.event_id || headers.ce_id || headers.id;
   const event = { id: id || `${topic}/${partition}/${message.offset}`, topic, key: text(message.key), payload: message.value, headers };
-  return id ? processEvent(event, maxTries) : setAside(event, "the record has no event id");
+  if (id) return processEvent(event, maxTries);
+  if (wanted(headers)) return setAside(event, "the record has no event id");
 }
 
 const stop = new AbortController(); // the running event is finished first

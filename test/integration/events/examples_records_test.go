@@ -74,6 +74,11 @@ func testUnusualRecords(t *testing.T, l language, folder string) {
 		repeated = "writer_event_id=1"
 	}
 
+	// A record of another type needs no id, and must not block its key. The Go consumer cannot know the types of its handler.
+	if l.name != "go" {
+		check(client.ProduceSync(t.Context(), record("created", "event_type=OrderViewed")).FirstErr())
+	}
+
 	check(client.ProduceSync(t.Context(), nullKey, tombstone, readme, binary, empty, otherTopic,
 		record("null-header", "event_id=5", "traceparent"), record("repeated", "event_id=6", repeated, "h=1", "h=2"),
 		record("eu", "event_id=7", "outbox_source=eu"), record("us", "event_id=7", "outbox_source=us"), record("us", "event_id=7", "outbox_source=us"),
