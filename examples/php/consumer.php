@@ -140,4 +140,4 @@ while (!$stopping) {
         echo $record->errstr(), "\n";
     }
 }
-$consumer->close(); // waits for the commits
+unset($consumer); // waits for the commits. close() would leave the client's threads running, which crashes PHP at its exit.
