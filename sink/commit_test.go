@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 )
 
 // A broker forgets a producer once retention has deleted its records. A client that then obtains a new producer epoch
@@ -79,26 +80,30 @@ func TestForgottenProducerCommitsAllOrNothing(t *testing.T) {
 // When the commit begins, kgo still lacks the topic's metadata. It must not linger once that has arrived.
 func TestCommitDoesNotWaitForLinger(t *testing.T) {
 	const linger = time.Second
-	synctest.Test(t, func(t *testing.T) {
-		k, dialer := startVirtualFake(t, kfake.SeedTopics(1, "events"))
-		r := start(t, k, func(c *Config) { c.Transactional, c.Linger = true, linger }, dialer)
-		r.resume(t, "shard")
-		k.fake.ControlKey(kmsg.Metadata.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
-			k.fake.SleepControl(func() { time.Sleep(time.Millisecond) })
-			return nil, nil, false
-		})
+	for name, versions := range map[string]*kversion.Versions{"Kafka 3": kversion.V3_9_0(), "Kafka 4": kversion.Stable()} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				k, dialer := startVirtualFake(t, kfake.SeedTopics(1, "events"), kfake.MaxVersions(versions))
+				r := start(t, k, func(c *Config) { c.Transactional, c.Linger = true, linger }, dialer)
+				r.resume(t, "shard")
+				k.fake.ControlKey(kmsg.Metadata.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+					k.fake.SleepControl(func() { time.Sleep(time.Millisecond) })
+					return nil, nil, false
+				})
 
-		began := time.Now()
-		to := &saver{acks: newAcks()}
-		r.produceFor(t, to, 1, "events")
-		r.SendNow()
-		if failed := to.wait(t, 1); len(failed) > 0 {
-			t.Fatal(failed)
-		}
-		if took := time.Since(began); took >= linger {
-			t.Errorf("the transaction took %v", took)
-		}
-	})
+				began := time.Now()
+				to := &saver{acks: newAcks()}
+				r.produceFor(t, to, 1, "events")
+				r.SendNow()
+				if failed := to.wait(t, 1); len(failed) > 0 {
+					t.Fatal(failed)
+				}
+				if took := time.Since(began); took >= linger {
+					t.Errorf("the transaction took %v", took)
+				}
+			})
+		})
+	}
 }
 
 // A commit that Kafka never confirms fails in time. The next session learns from the checkpoint whether it took effect.

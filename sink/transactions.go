@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
 
 	"walrelay/checkpoint"
 )
@@ -422,8 +423,12 @@ func (txs *transactions) await(ctx context.Context, client *kgo.Client) error {
 	// The flush must last, because kgo lingers for a batch that it could not send at first, for example
 	// while it was still handling the previous transaction's response.
 	flushing, done := context.WithCancel(ctx)
-	defer done()
-	go func() { _ = client.Flush(flushing) }() // the promises have the results
+	var flush errgroup.Group
+	flush.Go(func() error { return client.Flush(flushing) })
+	defer func() {
+		done()
+		_ = flush.Wait() // the promises have the results
+	}()
 
 	for txs.inFlight.Load() > 0 {
 		select {
